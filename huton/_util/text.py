@@ -1,4 +1,4 @@
-"""Decode, clean and escape text from users: files and settings, including those saved on Windows."""
+"""Decode, clean and escape text from users, and format durations and sizes for them."""
 
 from __future__ import annotations
 
@@ -64,6 +64,19 @@ def quote_bytes(data: bytes) -> str:
 def _escape(char: str) -> str:
     errors = "surrogateescape" if "\udc80" <= char <= "\udcff" else "surrogatepass"
     return "".join(f"\\x{byte:02x}" for byte in char.encode("utf-8", errors))
+
+
+def format_duration(seconds: float, *, precise: bool = False) -> str:
+    """Return a rounded duration, such as "5 min". If *precise*, one below 10 seconds has two decimals."""
+    for unit, size in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size:,.0f} {unit}"
+    return f"{seconds:.2f} s" if precise and seconds < 10 else f"{seconds:.0f} s"
+
+
+def format_size(size: float) -> str:
+    """Return a rounded number of bytes, such as "1.5 MiB"."""
+    return f"{size / (1 << 30):,.2f} GiB" if size >= 1 << 30 else f"{size / (1 << 20):,.1f} MiB"
 
 
 def bytes_to_json_field(name: str, data: bytes, encoding: str = "utf-8") -> dict[str, str]:

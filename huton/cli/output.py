@@ -37,13 +37,6 @@ def format_table(rows: Sequence[Sequence[str]], *, right: Sequence[int] = ()) ->
         yield "  ".join(cells).rstrip()
 
 
-def format_duration(seconds: float) -> str:
-    for unit, size in (("d", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds // size:,.0f} {unit}"
-    return f"{seconds:.0f} s"
-
-
 def shorten(text: str, columns: int) -> str:
     return text if len(text) <= columns else f"{text[: columns - 3]}..."
 

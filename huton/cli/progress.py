@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, Self
 
 from huton._util.cli_output import set_status_line
+from huton._util.text import format_duration, format_size
 from huton._util.user_files import CHUNK_BYTES, open_chunks
 
 DELAY_S: Final = 0.5
@@ -77,17 +78,17 @@ class Progress:
         return open_chunks(chunks())
 
     def format_line(self) -> str:
-        """Return a line such as ``import [####------------] 25%  1,000 rows  500 rows/s  0:06 left``."""
+        """Return a line such as ``import [####------------] 25%  1,000 rows  500 rows/s  6 s left``."""
         elapsed = max(self._clock() - self._started_at, 1e-9)
         if self._unit:
             parts = [f"{self._items:,} {self._unit}", f"{self._items / elapsed:,.0f} {self._unit}/s"]
         else:
-            parts = [_format_bytes(self._bytes), f"{_format_bytes(self._bytes / elapsed)}/s"]
+            parts = [format_size(self._bytes), f"{format_size(self._bytes / elapsed)}/s"]
         done, total = (self._items, self.total_items) if self.total_items else (self._bytes, self.total_bytes)
         if not 0 < done <= total:  # The total is unknown, or the data has grown.
-            return "  ".join([self._label, *parts, f"{_format_seconds(elapsed)} elapsed"])
+            return "  ".join([self._label, *parts, f"{format_duration(elapsed)} elapsed"])
         bar = ("#" * (BAR_WIDTH * done // total)).ljust(BAR_WIDTH, "-")
-        left = _format_seconds(elapsed * (total - done) / done)
+        left = format_duration(elapsed * (total - done) / done)
         return "  ".join([f"{self._label} [{bar}] {100 * done // total}%", *parts, f"{left} left"])
 
 
@@ -96,12 +97,3 @@ def show_file_progress(label: str, file: io.BufferedIOBase) -> Iterator[io.Buffe
     """Yield a reader of *file*, and show how much of the file has been read."""
     with Progress(label) as progress:
         yield progress.track(file)
-
-
-def _format_bytes(size: float) -> str:
-    return f"{size / 1e9:,.2f} GB" if size >= 1e9 else f"{size / 1e6:.1f} MB"
-
-
-def _format_seconds(seconds: float) -> str:
-    minutes, rest = divmod(round(seconds), 60)
-    return f"{minutes // 60}:{minutes % 60:02}:{rest:02}" if minutes >= 60 else f"{minutes}:{rest:02}"

@@ -25,9 +25,9 @@ def test_line_has_the_rate_and_an_estimate_if_the_total_is_known() -> None:
     now[0] = 40.0
     progress.advance(10_000, 25)
 
-    assert progress.format_line() == "import  10,000 rows  250 rows/s  0:40 elapsed"
+    assert progress.format_line() == "import  10,000 rows  250 rows/s  40 s elapsed"
     progress.total_bytes = 100
-    assert progress.format_line() == "import [####------------] 25%  10,000 rows  250 rows/s  2:00 left"
+    assert progress.format_line() == "import [####------------] 25%  10,000 rows  250 rows/s  2 min left"
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from huton._runtime.backend.monitoring.metrics_history import MetricsSample
 from huton._runtime.backend.monitoring.status import SILENCE_THRESHOLD_S, MemberReport, MemberStatus, StatusDetails
 from huton._runtime.runs.admin.reads import OVERDUE_S, RunCounts
 from huton._runtime.runs.admin.workers import UnservedQueue
-from huton._util.text import quote_bytes
+from huton._util.text import format_duration, format_size, quote_bytes
 
 LOG_LAG_MARGIN_S: Final = 10
 """Continuous backup is late once its lag exceeds four of its intervals by this much."""
@@ -94,7 +94,7 @@ def diagnose_jobs(
         yield Diagnosis(
             False,
             f"No worker serves the queue {queue.queue!r} of the bucket {queue.bucket!r}. "
-            f"{_pluralize(queue.ready, 'job is', 'jobs are')} ready, for up to {_format_duration(queue.oldest_age)}.",
+            f"{_pluralize(queue.ready, 'job is', 'jobs are')} ready, for up to {format_duration(queue.oldest_age)}.",
             "Start a worker for that queue, or check the option --queue of the running ones.",
         )
     for each in runs:
@@ -109,7 +109,7 @@ def diagnose_jobs(
         if (age := lease_ages.get(name, 0)) > OVERDUE_S and not name.startswith(task_queues):
             yield Diagnosis(
                 False,
-                f"A job of the queue {quote_bytes(name)} has been running for at least {_format_duration(age)}.",
+                f"A job of the queue {quote_bytes(name)} has been running for at least {format_duration(age)}.",
                 "If it hangs, restart its worker. The job is then delivered again.",
             )
 
@@ -192,7 +192,7 @@ def _diagnose_members(
             continue  # Every deployment leaves such members behind, and autopilot removes them.
         elif name in silent:
             problem = (
-                f"{name} is unreachable" if seconds is None else f"{name} was last seen {_format_duration(seconds)} ago"
+                f"{name} is unreachable" if seconds is None else f"{name} was last seen {format_duration(seconds)} ago"
             )
             yield Diagnosis(
                 failures_tolerated < 0,
@@ -247,7 +247,7 @@ def _diagnose_disk(metrics: Metrics, reports: Mapping[str, MemberReport]) -> Ite
             remedy,
         )
     elif free_space < min(LOW_SPACE_BYTES, metrics.quota // 10):
-        yield Diagnosis(False, f"The {limit_name} of this node is almost full: {free_space >> 20:,} MiB left.", remedy)
+        yield Diagnosis(False, f"The {limit_name} of this node is almost full: {format_size(free_space)} left.", remedy)
 
 
 def _diagnose_differences(metrics: Metrics) -> Iterator[Diagnosis]:
@@ -287,7 +287,7 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
     if backups.age is not None and backups.age > 2 * backups.interval:
         yield Diagnosis(
             False,
-            f"The last good backup is {_format_duration(backups.age)} old, which is more than two intervals.",
+            f"The last good backup is {format_duration(backups.age)} old, which is more than two intervals.",
             "Check that a member with a backup directory or URL is running, and read its log.",
         )
     if backups.log_error is not None:
@@ -299,7 +299,7 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
     elif backups.log_lag and backups.log_lag > 4 * (backups.log_interval or 0) + LOG_LAG_MARGIN_S:
         yield Diagnosis(
             False,
-            f"Continuous backup is {_format_duration(backups.log_lag)} behind.",
+            f"Continuous backup is {format_duration(backups.log_lag)} behind.",
             "The storage is slow or unreachable, or a large base is being uploaded. Read the leader's log.",
         )
 
@@ -307,7 +307,7 @@ def _diagnose_backups(metrics: Metrics) -> Iterator[Diagnosis]:
 def _diagnose_recent_history(metrics: Metrics, samples: Sequence[MetricsSample]) -> Iterator[Diagnosis]:
     """Yield the problems that have occurred since the oldest metrics sample in *samples* was taken."""
     before = samples[0].metrics
-    since = f"in the last {_format_duration((samples[-1].monotonic_ns - samples[0].monotonic_ns) / 1e9)}"
+    since = f"in the last {format_duration((samples[-1].monotonic_ns - samples[0].monotonic_ns) / 1e9)}"
     elections = metrics.elections - before.elections
     if elections > ELECTIONS_THRESHOLD:
         yield Diagnosis(
@@ -395,11 +395,3 @@ def _count_errors(metrics: Metrics, codes: Sequence[str]) -> int:
 
 def _pluralize(count: int, singular: str, plural: str) -> str:
     return f"{count:,} {singular if count == 1 else plural}"
-
-
-def _format_duration(seconds: float) -> str:
-    """Format *seconds* as a rounded duration, such as "5 minutes"."""
-    for unit, size in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}s"
-    return f"{max(2, seconds):.0f} seconds"

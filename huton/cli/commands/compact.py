@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from huton._util.cli_output import exit_with_error
-from huton._util.text import escape_controls
+from huton._util.text import escape_controls, format_size
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
@@ -64,13 +64,9 @@ def compact(client: NodeClient, names: tuple[str, ...], timeout: float, as_json:
             exit_with_error(EXIT_UNAVAILABLE, escape_controls(f"stopped at {name}: {error}"))
         results.append(result)
         if not as_json:
-            text = result["error"] or f"{_mib(result['bytes_before'])} -> {_mib(result['bytes_after'])}"
+            text = result["error"] or f"{format_size(result['bytes_before'])} -> {format_size(result['bytes_after'])}"
             click.echo(escape_controls(f"{name:<{width}}  {text}"))
     if as_json:
         print_json({"members": results})
     if failed := [result["name"] for result in results if result["error"]]:
         exit_with_error(EXIT_FAILED, escape_controls(f"could not compact {', '.join(failed)}"))
-
-
-def _mib(size: int) -> str:
-    return f"{size / (1 << 20):,.1f} MiB"

@@ -16,7 +16,7 @@ import click
 
 from huton._runtime.runs.records import RUN_ID, STATUSES, UNFINISHED, pause_key
 from huton._util.cli_output import exit_with_error
-from huton._util.text import escape_controls
+from huton._util.text import escape_controls, format_duration
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
 from huton.cli.commands.replay import replay
@@ -24,7 +24,6 @@ from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.options import EXIT_USAGE, parse_duration
 from huton.cli.output import (
     confirm,
-    format_duration,
     format_table,
     json_option,
     print_json,
@@ -200,8 +199,8 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         "not before": _format_time(run["run_after"]),
         "started": _format_time(run["started_at"]),
         "finished": _format_time(run["finished_at"]),
-        "time": _format_seconds(run["duration"]),
-        "time limit": _format_seconds(run["timeout"]),
+        "time": _format_elapsed(run),
+        "time limit": run["timeout"] and format_duration(run["timeout"], precise=True),
         "result": run["result"],
     }
     warnings = [("warning", text) for text in run.get("warnings", ())]
@@ -209,7 +208,7 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
     steps = [
         (
             _format_time(step["at"]),
-            _format_seconds(step.get("duration")) or "-",
+            _format_elapsed(step) or "-",
             step["kind"],
             step["name"],
             step["error"] or step["value"] or "-",
@@ -610,7 +609,7 @@ def _print_runs(heading: str, found: Iterable[dict[str, Any]]) -> None:
     for run in found:
         name, age = "  " * run.get("depth", 0) + run["task"], _format_age(run["enqueued_at"])
         detail = shorten(run["error"] or _format_wait(run) or _format_progress(run), DETAIL_COLUMNS)
-        rows.append((run["id"], name, _format_status(run), age, _format_seconds(run["duration"]) or "-", detail))
+        rows.append((run["id"], name, _format_status(run), age, _format_elapsed(run) or "-", detail))
     _print_table(rows, right=(3, 4))
 
 
@@ -639,8 +638,8 @@ def _format_rate(rate: dict[str, Any] | None) -> str:
     return "-" if rate is None else f"{rate['starts']:,} in {rate['seconds']:,.10g} s{' per key' * rate['per_key']}"
 
 
-def _format_seconds(seconds: float | None) -> str:
-    return "" if seconds is None else f"{seconds:.2f} s" if seconds < 10 else format_duration(seconds)
+def _format_elapsed(run_or_step: dict[str, Any]) -> str:
+    return "" if (seconds := run_or_step.get("duration")) is None else format_duration(seconds, precise=True)
 
 
 def _format_age(timestamp: float) -> str:

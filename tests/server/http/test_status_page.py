@@ -240,14 +240,14 @@ EMPTY_DETAILS = StatusDetails(None, (), {})
         (healthy(disk=GIB, data_room=-1), "The disk of this node is full"),
         (healthy(log=60 * GIB, log_room=-1), "The quota of this node is full"),
         (healthy(log=60 * GIB, log_room=-1, members=(member("n1"),)), "!The quota of this node is full"),
-        (healthy(data=60 * GIB, data_room=LOW_SPACE_BYTES - 1), "The quota of this node is almost full: 1,023 MiB"),
-        (healthy(elections=5), "The leader has changed 4 times in the last 2 minutes"),
+        (healthy(data=60 * GIB, data_room=LOW_SPACE_BYTES - 1), "The quota of this node is almost full: 1,024.0 MiB"),
+        (healthy(elections=5), "The leader has changed 4 times in the last 2 min"),
         (
             failing(STORAGEFULL=1),
-            "!A majority of members ran out of space in the last 2 minutes, and 1 write was refused",
+            "!A majority of members ran out of space in the last 2 min, and 1 write was refused",
         ),
         (failing(OVERLOADED=2_000), "!The cluster was overloaded"),
-        (failing(OUTCOMEUNKNOWN=3), "!A quorum did not respond in time in the last 2 minutes: 3 writes"),
+        (failing(OUTCOMEUNKNOWN=3), "!A quorum did not respond in time in the last 2 min: 3 writes"),
         (failing(ERR=1_000), None),
         (healthy(sync=SLOW), "This node's disk is slow"),
         (healthy(refused_messages=1), "!A member is sending invalid"),
@@ -307,11 +307,11 @@ def test_failed_members_are_diagnosed() -> None:
     heard, silent, behind = MemberReport(0, 0.1), MemberReport(0, 7_300.0), MemberReport(20_000, 0.1)
 
     alone = "The cluster continues without it. If one more member fails, writes will stop."
-    assert diagnose_members((n1, n2, n3), {}, n3=silent) == [f"n3 was last seen 2 hours ago. {alone}"]
-    assert diagnose_members((n1, n2, gone), {"n3": 200}) == [f"n3 was last seen 3 minutes ago. {alone}"]
+    assert diagnose_members((n1, n2, n3), {}, n3=silent) == [f"n3 was last seen 2 h ago. {alone}"]
+    assert diagnose_members((n1, n2, gone), {"n3": 200}) == [f"n3 was last seen 3 min ago. {alone}"]
     assert diagnose_members((n1, n2, gone), {}) == [f"n3 is unreachable. {alone}"]
     assert diagnose_members((n1, n2, gone, n4, n5), {"n3": 30}) == [
-        "n3 was last seen 30 seconds ago. The cluster continues without it."
+        "n3 was last seen 30 s ago. The cluster continues without it."
     ]
     assert diagnose_members((n1, n2, gone), {"n3": 30}, n3=heard) == [
         "n3 is unreachable from this node, but the leader can reach it."
