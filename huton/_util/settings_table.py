@@ -256,7 +256,6 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         Kind.BYTES,
         "Maximum size of a value that clients of this node may write. Capped at 16MiB.",
         cap=16 << 20,  # VALUE_BYTES_CAP, which is in a higher layer
-        alias="value_mib",
     ),
     "map_size_bytes": Setting(
         Kind.BYTES,

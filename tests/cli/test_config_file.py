@@ -28,14 +28,24 @@ def settings(result: Result) -> dict[str, tuple[Any, str]]:
 
 
 def test_options_override_variables_which_override_the_file(tmp_path: Path) -> None:
-    content = BASE + 'quota-mib = 1\nvalue-mib = 2\nexpect = 3\nshared = true\nresp = "off"\npeers = ["a:1", "b:2"]'
+    content = (
+        BASE + 'quota-mib = 1\nmax-value-bytes = 2\nexpect = 3\nshared = true\nresp = "off"\npeers = ["a:1", "b:2"]'
+    )
 
     found = settings(
-        check(tmp_path, content, "--quota-mib", "4", HUTON_QUOTA_MIB="5", HUTON_VALUE_MIB="6", HUTON_SHARED="false")
+        check(
+            tmp_path,
+            content,
+            "--quota-mib",
+            "4",
+            HUTON_QUOTA_MIB="5",
+            HUTON_MAX_VALUE_BYTES="6000",
+            HUTON_SHARED="false",
+        )
     )
 
     assert found["quota-mib"] == (4, "command line")
-    assert (found["value-mib"], found["shared"]) == ((6, "environment"), (False, "environment"))
+    assert (found["max-value-bytes"], found["shared"]) == ((6000, "environment"), (False, "environment"))
     assert [found[name] for name in ("expect", "resp", "peers")] == [
         (3, "file"),
         ("off", "file"),

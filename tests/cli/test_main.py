@@ -96,7 +96,7 @@ def test_every_agent_option_has_env_variable() -> None:
         "name", "bind", "advertise", "peers", "expect", "bootstrap", "data_dir", "quota_mib", "resp", "http",
         "http_host", "tls_cert", "tls_key", "tls_ca", "password_file", "token_file", "insecure", "log_level",
         "take_over", "join", "learner", "admin_token_file", "peer_secret_file", "allow_member", "revoked_certificates",
-        "plain", "restore", "shared", "value_mib",
+        "plain", "restore", "shared", "max_value_bytes",
     }  # fmt: skip
     assert all(
         option.envvar == f"HUTON_{option.name.upper()}"

@@ -168,11 +168,12 @@ def test_precedence_holds_between_an_option_and_its_alias(higher: str, lower: st
 
 
 def test_check_prints_the_values_in_effect() -> None:
-    result = run("--check", "--json", options={"value_mib": 32, "election_timeout": 0.4}, file={"max_value_bytes": 1})
+    options = {"max_value_bytes": "32MiB", "quota_mib": 64, "election_timeout": 0.4}
+    result = run("--check", "--json", options=options, file={"map_size_bytes": "1GiB"})
     found = {row["setting"]: row["value"] for row in map(json.loads, result.stdout.splitlines())}
 
-    assert (found["value-mib"], found["heartbeat-interval"], found["quota-mib"]) == (16, 0.1, 65536)
-    assert "max-value-bytes" not in found
+    assert (found["max-value-bytes"], found["heartbeat-interval"], found["quota-mib"]) == (16 << 20, 0.1, 64)
+    assert "map-size-bytes" not in found
 
 
 @pytest.mark.parametrize("name", settings_of_kind(Kind.SECONDS))

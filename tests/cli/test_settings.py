@@ -32,7 +32,7 @@ GIVEN = {
     "--peers": "127.0.0.1:1, 127.0.0.1:3",
     "--expect": "3",
     "--quota-mib": "5",
-    "--value-mib": "2",
+    "--max-value-bytes": "2MiB",
     "--resp": "off",
     "--http": "127.0.0.1:4",
     "--http-host": "a.example,b.example",

@@ -115,7 +115,7 @@ def main(package: str, directory: str, *arguments: str) -> int:
         [agent] = children = make_agents("a", Path(data))
         with stop_on_exit(children):
             # One of redis-py's tests reads a value of 5 MB.
-            agent.command = ("/usr/bin/env", "HUTON_VALUE_MIB=8", *agent.command)
+            agent.command = ("/usr/bin/env", "HUTON_MAX_VALUE_BYTES=8MiB", *agent.command)
             agent.start()
             agent.wait_ready()
             command = (sys.executable, *SUITES[package](str(agent.resp), arguments))
