@@ -231,7 +231,7 @@ class NodeClient:
         Pairs that have the same TTL are written together in one atomic write, and so are all pairs without a TTL.
 
         Raises:
-            InvalidRequest: a pair exceeds a limit, or the agent runs version 0.1. Nothing was written.
+            InvalidRequest: a pair exceeds a limit. Nothing was written.
             OutcomeUnknown: some pairs may have been written, or may still be.
         """
         lines = [
@@ -248,7 +248,7 @@ class NodeClient:
         """Add elements to collections in one atomic write. The *lines* are those of ``/v1/buckets/{bucket}/elements``.
 
         Raises:
-            InvalidRequest: a line exceeds a limit, or the agent has no collections. Nothing was written.
+            InvalidRequest: a line exceeds a limit. Nothing was written.
             OutcomeUnknown: the write may have been applied, or may still be.
         """
         self._put_lines(f"{_keys_path(bucket).removesuffix('keys')}elements", lines)
@@ -283,16 +283,10 @@ class NodeClient:
 
     def may_have_collections(self, bucket: str) -> bool:
         """Return False if no key of the cluster has ever held a collection."""
-        return bool(self._list_keys(bucket, {"limit": 1, "collections": "true"}).get("collections_used"))
+        return bool(self._list_keys(bucket, {"limit": 1, "collections": "true"})["collections_used"])
 
     def _list_keys(self, bucket: str, query: dict[str, bytes | int | str]) -> dict[str, Any]:
-        """Return one page of keys. If the agent rejects the parameter ``collections``, remove it from *query*."""
-        try:
-            return self._get_json(f"{_keys_path(bucket)}?{urlencode(query, quote_via=quote)}", "entries", "more")
-        except InvalidRequest as error:
-            if "collections" not in str(error) or not query.pop("collections", None):
-                raise
-        return self._list_keys(bucket, query)
+        return self._get_json(f"{_keys_path(bucket)}?{urlencode(query, quote_via=quote)}", "entries", "more")
 
     def delete(self, bucket: str, key: bytes) -> bool:
         """Delete *key* and return whether it existed.
@@ -342,11 +336,10 @@ class NodeClient:
         """
         target = f"{_keys_path(bucket).removesuffix('keys')}watch?{urlencode({'prefix': prefix, 'since': since})}"
         with self._open_response("GET", target, None, read_timeout=STREAM_TIMEOUT_S) as response:
-            # Compare cluster ids on the client, because older agents reject a cluster id parameter and send no id.
-            agent_cluster_id = response.headers["X-Huton-Cluster-Id"] or cluster_id
             if response.status != http.HTTPStatus.OK:
                 self._raise_for_status(_read_response(response))
                 return
+            agent_cluster_id = response.headers["X-Huton-Cluster-Id"]
             if not since or cluster_id in (None, agent_cluster_id):
                 for batch in self._read_batches(response, since):
                     yield {**batch, "cluster_id": agent_cluster_id}
@@ -670,8 +663,6 @@ class NodeClient:
             raise self._protocol_error(f"status {response.status}") from None
         if code == "not-found":
             return response
-        if code == "no-such-resource":
-            message += f" (or {self.target} runs an older version of huton, which lacks this request)"
         if 400 <= response.status < 500 and code not in _ERROR_TYPES:
             raise InvalidRequest(message)
         raise _ERROR_TYPES.get(code, RequestError)(message)

@@ -221,8 +221,7 @@ def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[byt
             chunks = client.backup(local=local)
             if progress.enabled:
                 chunks = _counted(chunks, progress)
-                with suppress(HutonError):  # An older agent does not list its buckets.
-                    progress.total_items = 0 if local else sum(bucket["keys"] for bucket in client.buckets())
+                progress.total_items = 0 if local else sum(bucket["keys"] for bucket in client.buckets())
             for chunk in chunks:
                 started = True
                 yield chunk

@@ -31,7 +31,7 @@ from huton.cli.tables.element_rows import ElementRow, expand_collections, reques
 from huton.cli.tables.table_reader import read_rows
 from huton.cli.tables.table_records import BadRow, Columns, Dialect, ImportReport, InputFormat, Quoting
 from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
-from huton.errors import HutonError, InvalidRequest, NotUpgraded, WrongType
+from huton.errors import HutonError, InvalidRequest, WrongType
 
 CHUNK_BYTES: Final = 1 << 16
 """``huton export`` flushes its output buffer to standard output when the buffer reaches this size."""
@@ -237,8 +237,7 @@ def export(
         pairs = patient.scan(bucket, encode_argument(prefix))
         if progress.enabled:
             pairs = _counted(pairs, progress)
-            with suppress(HutonError):  # An older agent does not report the number of keys.
-                progress.total_items = 0 if prefix else client.usage(bucket)["keys"]
+            progress.total_items = 0 if prefix else patient.usage(bucket)["keys"]
         if format == "jsonl":
             lines = json_lines(expand_collections(patient, bucket, pairs, warn), encoding=encoding)
         else:
@@ -280,12 +279,9 @@ def _probe(client: NodeClient, bucket: str) -> None:
 
 def _has_collections(client: NodeClient, bucket: str, prefix: bytes) -> bool:
     """Return whether the export needs the columns for collections. In a cluster that uses any, this scans the keys."""
-    try:
-        return client.may_have_collections(bucket) and any(
-            isinstance(pair, CollectionPair) for pair in client.scan(bucket, prefix)
-        )
-    except NotUpgraded:
-        return False
+    return client.may_have_collections(bucket) and any(
+        isinstance(pair, CollectionPair) for pair in client.scan(bucket, prefix)
+    )
 
 
 def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyValuePair]:
@@ -585,7 +581,7 @@ class _BatchWriter:
                 else:
                     self._client.set_many(self._bucket, [pair for _, pair in rows])
             except InvalidRequest:
-                pass  # Retry row by row: a row is invalid, or the agent (version 0.1) has no batch writes.
+                pass  # Retry row by row, to find the invalid one.
             else:
                 self._written += len(rows)
                 return

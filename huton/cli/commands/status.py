@@ -79,14 +79,14 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
     unreachable = "not contacted" if is_closed else "does not answer"
     for label, field in STATUS_LINES:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
-    if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
+    if node_status["state"] == "joining":
         click.echo(escape_controls(f"state      joining: {_join_obstacle(node_status)}"))
     elif not is_closed and (reason := _copy_obstacle(node_status)):
         click.echo(escape_controls(f"state      waiting for {reason}"))
     elif node_status["leader"] is None and not is_closed and _lacks_quorum(node_status["members"]):
         click.echo("state      no quorum: restart the voters that do not answer, or repair the network")
         click.echo("           if their disks are lost, stop the remaining members and run huton recover")
-    if node_status.get("oldest_release") not in (None, oldest_release(DATA_VERSION)):
+    if node_status["oldest_release"] not in (None, oldest_release(DATA_VERSION)):
         _print_rollback(node_status)
     if full := node_status.get("full_members"):
         click.echo(escape_controls(f"warning    the disk or quota is full on {', '.join(full)}"))
@@ -96,14 +96,13 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
         click.echo("state      quarantined: its data differs from the majority's, and is being replaced")
     elif node_status.get("differing_members"):
         click.echo(escape_controls(f"state      differs from that of {', '.join(node_status['differing_members'])}"))
-    if node_status.get("wrong_passwords") or node_status.get("wrong_tokens"):
+    if node_status["wrong_passwords"] or node_status["wrong_tokens"]:
         click.echo(
             f"denied     wrong passwords: {node_status['wrong_passwords']}, wrong tokens: {node_status['wrong_tokens']}"
         )
     width = max((len(member["name"]) for member in node_status["members"]), default=0)
     for number, member in enumerate(node_status["members"]):
-        # Agents of version 0.1 do not report reachability.
-        remark = "  leader" if member["leader"] else "" if member.get("reachable", True) else f"  {unreachable}"
+        remark = "  leader" if member["leader"] else "" if member["reachable"] else f"  {unreachable}"
         if "autopilot" in node_status and member["part"] != "voter":
             remark = f"  {member['part']}{remark}"
         label = "members" if number == 0 else ""
@@ -125,7 +124,7 @@ def _print_rollback(node_status: dict[str, Any]) -> None:
 
 
 def _join_obstacle(node_status: dict[str, Any]) -> str:
-    reason = node_status.get("waiting_for")  # Agents before version 0.5 omit this field.
+    reason = node_status.get("waiting_for")
     return f"waiting for {reason}" if reason else "see its log for the nodes that it is waiting for"
 
 
@@ -136,7 +135,7 @@ def _copy_obstacle(node_status: dict[str, Any]) -> str | None:
 
 
 def _lacks_quorum(members: list[dict[str, Any]]) -> bool:
-    reachable = [member.get("reachable", True) for member in members if member.get("part", "voter") == "voter"]
+    reachable = [member["reachable"] for member in members if member["part"] == "voter"]
     return bool(reachable) and sum(reachable) <= len(reachable) // 2
 
 
@@ -202,7 +201,7 @@ def _not_ready_reason(client: NodeClient) -> str | None:
     obstacle = node_status.get("autopilot", {}).get("waiting_for") if node_status["leader"] else None
     if obstacle := obstacle or _copy_obstacle(node_status):
         return f"{node_status['name']} is waiting for {obstacle}"
-    unreachable = [member["name"] for member in node_status["members"] if not member.get("reachable", True)]
+    unreachable = [member["name"] for member in node_status["members"] if not member["reachable"]]
     if unreachable:
         return f"{node_status['name']} cannot reach {', '.join(unreachable)}"
     return (

@@ -6,9 +6,8 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from math import inf
 from typing import Any, Final
 
@@ -151,15 +150,12 @@ def runs(
     """List runs, the newest first."""
     limit = min(limit or (sys.maxsize if as_json else ROWS), sys.maxsize - 1)
     search = partial(client.runs, _choose_bucket(client, bucket), statuses, task, key=key, overdue=overdue)
-    found = search(page_runs=limit + 1, limit_name=limit_name, limit_key=limit_key)
+    group = not (as_json or statuses or overdue) and {task, key, limit_name, limit_key} == {None}
+    found = search(page_runs=limit + 1, limit_name=limit_name, limit_key=limit_key, group=group)
     if as_json:
         for run in islice(found, limit):
             print_json(run)
         return
-    if not (statuses or overdue) and {task, key, limit_name, limit_key} == {None}:
-        with suppress(InvalidRequest):  # An agent of version 0.4 cannot group.
-            grouped = search(page_runs=limit + 1, group=True)
-            found = chain(list(islice(grouped, 1)), grouped)
     _print_runs("id", islice(found, limit))
     if next(found, None):
         click.echo(f"the newest {_count_runs(limit)}; pass a higher --limit for more", err=True)
@@ -191,8 +187,8 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         "status": _format_status(run),
         "progress": _format_progress(run),
         "waits for": _format_wait(run),
-        "limit": run.get("limit_name"),
-        "limit key": run.get("limit_key"),
+        "limit": run["limit_name"],
+        "limit key": run["limit_key"],
         "try": f"{run['attempt']:,}" + (f" of {run['tries']:,}" if run["tries"] else ""),
         **{name: run[name] for name in ("queue", "worker", "parent")},
         "enqueued": _format_time(run["enqueued_at"]),
@@ -203,7 +199,7 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         "time limit": run["timeout"] and format_duration(run["timeout"], precise=True),
         "result": run["result"],
     }
-    warnings = [("warning", text) for text in run.get("warnings", ())]
+    warnings = [("warning", text) for text in run["warnings"]]
     _print_table([*((label, text) for label, text in fields.items() if text), *warnings])
     steps = [
         (
@@ -220,7 +216,7 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         _print_table([("saved", "time", "kind", "step", "result"), *steps], right=(1,))
     if run["steps_omitted"]:
         print_warning("the run has more steps than can be shown")
-    if run.get("children"):
+    if run["children"]:
         click.echo()
         _print_runs("child", run["children"])
     for number, text in enumerate(run["tracebacks"], 1):
@@ -252,10 +248,9 @@ def retry(
     _check_selection(ids, every, task)
     bucket = _choose_bucket(client, bucket)
     failed = [] if ids else _find_runs(client, bucket, ["failed"], task)
-    # An agent of version 0.4 lists neither field, and would refuse the option.
-    related = {run["id"] for run in failed if run.get("parent") or run.get("has_handled_failures")}
+    related = {run["id"] for run in failed if run["parent"] or run["has_handled_failures"]}
     selected = ids or [run["id"] for run in failed]
-    changed = _change(client, "retry", bucket, selected, as_json, skip_handled=bool(related))
+    changed = _change(client, "retry", bucket, selected, as_json, skip_handled=not ids)
     if skipped := related - changed:
         skipped &= {run["id"] for run in client.runs(bucket, ["failed"], task)}  # A parent's retry resumes others.
     if skipped:
@@ -301,7 +296,7 @@ def cancel(
     bucket = _choose_bucket(client, bucket)
     found = [] if ids else list(client.runs(bucket, UNFINISHED, task, limit_name=limit_name, limit_key=limit_key))
     # A parent precedes its children. Other runs in a line go first, or else they would get the slots that become free.
-    in_line = [run for run in found if not run.get("parent") and (run["waiting"] or {}).get("kind") == "limit"]
+    in_line = [run for run in found if not run["parent"] and (run["waiting"] or {}).get("kind") == "limit"]
     selected = ids or list(dict.fromkeys(run["id"] for run in (*in_line, *reversed(found))))
     if every and selected and not yes:
         confirm("cancel", f"{_count_runs(len(selected))} in the bucket {bucket!r}", as_json)

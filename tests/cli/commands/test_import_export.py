@@ -85,11 +85,11 @@ def test_import_reports_unusable_input_or_agent(agent: Agent, tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_import_falls_back_to_single_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Agents of version 0.1 reject batch writes."""
+    """After a rejected batch, the message counts the rows that were written one by one."""
     written: list[bytes] = []
 
     def refuse(*_: object) -> None:
-        raise InvalidRequest("this resource has GET, HEAD, OPTIONS")
+        raise InvalidRequest("a row is invalid")
 
     def write(_: HttpClient, _bucket: str, key: bytes, _value: bytes, *, ttl: float | None = None) -> int:
         if key == b"lost":

@@ -191,7 +191,7 @@ def test_doubtful_files_import_with_a_warning(
     ("text", "options"),
     [
         ("привет,мир\n", "--no-header"),
-        ("привет\nдом\n", "--no-header --whole-record"),
+        ("привет\nжизнь\n", "--no-header --whole-record"),
         ("Цены\nkey,value\na,1\n", ""),
         ("ключ,value\na,1\n", "--key-column ключ"),
         ('{"key": "a",\n"value": "1", "note": "мир"}', ""),

@@ -68,16 +68,20 @@ def test_status_shows_killed_member(tmp_path: Path) -> None:
         wait_for_reason(one.http, "one cannot reach two\n")
 
 
+EMPTY_STATUS = dict.fromkeys((
+    "name", "role", "state", "term", "leader", "cluster_id", "commit_index", "applied_index", "oldest_release",
+    "wrong_passwords", "wrong_tokens",
+))  # fmt: skip
+
+
 def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Agents of version 0.1 do not report reachability, so their members get no mark."""
-    member = {"address": "127.0.0.1:1", "incarnation": "", "leader": False}
+    member = {"address": "127.0.0.1:1", "incarnation": "", "leader": False, "part": "voter"}
     members = [
         {**member, "name": "a", "leader": True, "reachable": True},
         {**member, "name": "b", "reachable": False},
-        {**member, "name": "c"},
+        {**member, "name": "c", "reachable": True},
     ]
-    said = dict.fromkeys(("name", "role", "term", "leader", "cluster_id", "commit_index", "applied_index"))
-    monkeypatch.setattr(HttpClient, "status", lambda _: {**said, "members": members})
+    monkeypatch.setattr(HttpClient, "status", lambda _: {**EMPTY_STATUS, "members": members})
 
     lines = CliRunner().invoke(main, ["status"]).stdout.splitlines()
 
@@ -101,8 +105,7 @@ def test_status_tells_full_disks_from_a_lost_quorum(monkeypatch, leader, reachab
         {"name": name, "address": "", "leader": name == leader, "reachable": name in reachable, "part": part}
         for name, part in zip("abcd", ["voter", "voter", "voter", "learner"], strict=True)
     ]
-    said = dict.fromkeys(("name", "role", "term", "cluster_id", "commit_index", "applied_index"))
-    said |= {"leader": leader, "members": members, "full_members": full, "failures_tolerated": -1}
+    said = EMPTY_STATUS | {"leader": leader, "members": members, "full_members": full, "failures_tolerated": -1}
     said["autopilot"] = {"expect": 3, "ready": True, "decisions": []}
     monkeypatch.setattr(HttpClient, "status", lambda _: said)
 
