@@ -87,7 +87,9 @@ def bytes_to_json_field(name: str, data: bytes, encoding: str = "utf-8") -> dict
     """
     try:
         text = data.decode()
-        text.encode(encoding)
+        # Some encodings replace a character with a similar one, as Shift JIS does with the yen sign.
+        if encoding == "utf-8" or text.encode(encoding).decode(encoding) == text:
+            return {name: text}
     except UnicodeError:
-        return {f"{name}_base64": base64.b64encode(data).decode()}
-    return {name: text}
+        pass
+    return {f"{name}_base64": base64.b64encode(data).decode()}

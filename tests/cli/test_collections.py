@@ -13,7 +13,6 @@ from click.testing import CliRunner, Result
 
 from huton._api.codecs import make_coder
 from huton.cli import main
-from huton.cli.tables import duplicate_keys
 from huton.cli.tables.element_rows import read_element_rows
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.mixed_bucket import dump, fill
@@ -116,8 +115,8 @@ def test_export_warns_of_the_consumer_groups_that_it_leaves_out(agent: Agent) ->
 
 
 def test_the_rows_of_a_collection_need_not_be_adjacent(agent: Agent, tmp_path: Path) -> None:
-    result = import_text(agent, tmp_path, "Key,Value,Type,Member\ns,,Set,a\nl,x,list,1\nk,v\ns,,set\nl,y,list,0\n")
-    assert "the order of the rows decides" in result.stderr
+    result = import_text(agent, tmp_path, "Key,Value,Type,Member\ns,,Set,a\nl,x,list,1\nk,v\ns,,set\nl,y,list,5\n")
+    assert (result.exit_code, result.stderr) == (0, "")
     assert {key: value[1] for key, value in dump(connect(agent, 9)).items()} == {
         b"s": {b"a", b""},
         b"l": [b"x", b"y"],
@@ -125,12 +124,15 @@ def test_the_rows_of_a_collection_need_not_be_adjacent(agent: Agent, tmp_path: P
     }
 
 
-def test_too_many_unsorted_collections(agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(duplicate_keys, "KEYS_MAX", 1)
-    rows = "".join(f"{key},,set,{member}\n" for key in "abcd" for member in "xy")
-    result = import_text(agent, tmp_path, f"{HEADER}{rows}c,,set,z\n")
-    assert "line 10: a file with more than 1 collections must be sorted by key; 8 rows were written" in result.stderr
-    assert [connect(agent, 9).scard(key) for key in "abcd"] == [2] * 4
+def test_keep_last_stores_the_last_row_of_a_key_or_member(agent: Agent, tmp_path: Path) -> None:
+    rows = "h,1,hash,f\nh,2,hash,f\ns,,set,a\ns,text\nl,x,list\nl,text\nl,y,list\n"
+
+    assert import_text(agent, tmp_path, HEADER + rows, "--keep-last").exit_code == 0
+
+    client = connect(agent, 9)
+    assert client.hgetall("h") == {b"f": b"2"}
+    assert client.get("s") == b"text"
+    assert client.lrange("l", 0, -1) == [b"y"]
 
 
 @pytest.mark.parametrize("text", ["key,value,type\nk,v,list\n", "key,value,type,member\nk,v,gold,yes\n"])
@@ -145,6 +147,8 @@ def test_other_columns_named_type_stay_ignored(agent: Agent, tmp_path: Path, tex
         ('z,,zset,a,"1,5"', "the score is '1,5'"),
         ("z,,zset,a,nan", "the score is 'nan'"),
         ("z,,zset,a,1e999", "the score is '1e999'"),
+        ("s,v,,,", "duplicate key 's'"),
+        ("z,v,list,first,", "expected an index"),
         ("z,v,set,a,", "a set has no value"),
         ("z,v,hash,a,1", "a hash has no score"),
         ("z,[],stream,*,", "expected the id"),

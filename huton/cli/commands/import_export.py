@@ -60,7 +60,7 @@ REDIS_URL: Final = re.compile(r"\s*((redis|valkey)[\w+]*|unix)://", re.IGNORECAS
 
 TABLE_OPTIONS: Final = (
     *("format", "delimiter", "quoting", "encoding", "raw", "no_header", "no_ttl", "whole_record", "json_values"),
-    *("key_column", "value_column", "ttl_column"),
+    *("key_column", "value_column", "ttl_column", "keep_last"),
 )
 
 REDIS_HELP: Final = """
@@ -158,6 +158,7 @@ up to whole seconds.
 \b
 Text counts as a formula if it begins with = + - @, a tab or a line break and is not a
 plain number, or if that follows a comma, semicolon or tab other than the delimiter.
+So does text in which a later line begins with = + - @.
 Base64 that begins with + gets an apostrophe, which the import removes.
 
 \b
@@ -321,30 +322,34 @@ Binary data goes in base64 under key_base64 and value_base64.
 
 \b
 CSV and TSV: the delimiter is detected among , ; | and tab. Title and comment rows
-above the header are skipped; the header must be within the first 100 lines. Files
+above the header are skipped, but a line there with the shape of a row is an error
+unless it begins with #. The header must be within the first 100 lines. Files
 with , or ; use CSV quoting. So do files with tabs or | if the header is quoted or
 comes from 'huton export'. Otherwise the first cell that begins with a quote decides,
 and if its row is valid both ways, the import asks for --quoting.
 
 \b
 JSON: one object per line, an array of objects, or one object that maps keys to
-values. A string is stored as its text, any other value as JSON. Without
---json-values, null is an error in a row, and is stored as the text null, with a
-warning, in an object that maps keys to values. A single object counts as one row if
-it has the key's field, or if the file's name ends in .jsonl or .ndjson.
+values. A string is stored as its text, any other value as JSON, and null needs
+--json-values. A single object counts as one row if it has only the fields of a row,
+or if the file's name ends in .jsonl or .ndjson. If it is ambiguous, the import asks
+for --format.
 
 \b
 A row with a member and the type hash, list, set, zset or stream is one element
 of a collection, as in 'huton export'. A key's rows together replace its value, and
-need not be adjacent, but a file with more than 500,000 collections must be sorted by
-key. Up to 1,000 rows are written at a time, so readers can see a part of a collection.
+need not be adjacent. Up to 1,000 rows are written at a time, so readers can see a
+part of a collection.
 
 \b
-Existing keys are overwritten, and of two rows with the same key the last one wins.
+Existing keys are overwritten. A key that the file repeats is an error without
+--keep-last, and so is a repeated member of a hash or zset. Above 32 MiB of keys,
+this check uses a temporary file, in TMPDIR if that is set.
+
+\b
 An invalid or ambiguous row ends the import with exit code 2; the message names its
 line and says how many rows were written. Use --dry-run to check a file first; it
-does not check the node's size limits. In an unsorted file, only duplicates of the
-first 500,000 keys cause a warning. The import waits up to 30 seconds for a leader."""
+does not check the node's size limits. The import waits up to 30 seconds for a leader."""
     + REDIS_HELP,
 )
 @click.argument("file", type=SourceType(), metavar="FILE|URL")
@@ -369,13 +374,14 @@ first 500,000 keys cause a warning. The import waits up to 30 seconds for a lead
     "detected]",
 )
 @encoding_option(help="Text encoding of FILE, such as windows-1252 or utf-16.")
-@click.option("--no-header", is_flag=True, help="The first row is data. Columns 1, 2 and 3 are key, value and TTL.")
+@click.option("--no-header", is_flag=True, help="The first row is data. Columns 1 and 2 are key and value.")
 @click.option("--key-column", "--key-field", metavar="NAME", help="The column or JSON field with the keys.")
 @click.option("--value-column", "--value-field", metavar="NAME", help="The column or JSON field with the values.")
 @click.option("--ttl-column", "--ttl-field", metavar="NAME", help="The column or JSON field with the TTLs.")
 @click.option("--no-ttl", is_flag=True, help="Ignore the TTL column: no imported key expires.")
 @click.option("--whole-record", is_flag=True, help="Store each row as a JSON object; a TTL needs --ttl-column.")
 @click.option("--json-values", is_flag=True, help='Store strings as JSON too, for buckets with codec="json".')
+@click.option("--keep-last", is_flag=True, help="Of several rows with the same key, store the last.")
 @bucket_option
 @json_option
 @client_options
@@ -417,8 +423,6 @@ def import_(
         raise click.UsageError("--delimiter, --quoting and --no-header apply only to csv and tsv")
     report = ImportReport(partial(_warn, name))
     columns = _select_columns(no_header=no_header, **column_options)
-    if columns.key == columns.value and not (column_options["key_column"] and column_options["value_column"]):
-        report.warn(f"column {columns.key!r} is both key and value; pass --key-column and --value-column")
     dialect = Dialect(format, delimiter, quoting, not no_header, Path(file.name.lower().removesuffix(".gz")).suffix)
     if not dry_run:
         _probe(client, bucket)
@@ -460,6 +464,7 @@ def _select_columns(
     no_ttl: bool,
     whole_record: bool,
     json_values: bool,
+    keep_last: bool,
 ) -> Columns:
     """Return the columns to import as key, value and TTL, according to the command-line options."""
     if no_ttl and ttl_column:
@@ -473,7 +478,11 @@ def _select_columns(
     # Use the default TTL column only if it is not also the key or value column. With --whole-record, every column is
     # data.
     default_ttl = None if no_ttl or whole_record or ttl in (key.casefold(), value.casefold()) else ttl
-    return Columns(key, None if whole_record else value, ttl_column or default_ttl, bool(ttl_column), json_values)
+    if key.casefold() == value.casefold() and not whole_record and not (key_column and value_column):
+        raise click.UsageError(f"column {key!r} would be both key and value: pass --key-column and --value-column")
+    return Columns(
+        key, None if whole_record else value, ttl_column or default_ttl, bool(ttl_column), json_values, keep_last
+    )
 
 
 class _DryRunWriter:

@@ -55,11 +55,12 @@ def read_csv_records(
         return
     if dialect.header:
         skipped, delimiter = _find_header(sample, line, delimiter or DELIMITERS, columns)
+        _check_skipped(sample[: skipped + 1], line, delimiter)
         if any(text.strip(f"{delimiter} \r\n") for text in sample[:skipped]):
             report.warn(f"skipped {skipped} {'line' if skipped == 1 else 'lines'} above the header")
         sample, line = sample[skipped:], line + skipped
     elif delimiter is None:
-        delimiter = _find_delimiter(sample, line, dialect, report)
+        delimiter = _find_delimiter(sample, line, dialect)
     # In a hand-written table, a space may follow each delimiter. Detect this from the header.
     spaced = dialect.header and sample[0].count(delimiter) == sample[0].count(f"{delimiter} ") > 0
     report.layout.update(
@@ -91,7 +92,8 @@ def _rows_to_records(
     if not header:
         _check_first_row(line, first, report)
         if columns.ttl in names and not columns.ttl_required:
-            report.warn(f"column {columns.ttl} is read as the TTL; pass --no-ttl to ignore it")
+            advice = f"pass --ttl-column {columns.ttl} if it holds TTLs, or --no-ttl to ignore it"
+            raise BadRow(line, f"column {columns.ttl} is ambiguous: {advice}")
     has_elements = columns.allows_elements and "type" in names and "member" in names
     record: dict[str, str] = {}
     body = rows if header else chain([(line, first)], rows)
@@ -105,17 +107,18 @@ def _rows_to_records(
         if columns.ttl is not None and columns.ttl_required and len(cells) >= width:
             record.setdefault(columns.ttl, "")  # The header has the column, even if this row ends before it.
         if has_elements:
-            record.setdefault("member", "")  # As above.
+            record = {"type": "", "member": ""} | record  # As above.
         if "" in names:
-            # An unnamed first column holds row numbers, as pandas and R write them, so it is dropped without a warning.
+            # An unnamed first column holds row numbers, as pandas and R write them, so it is ignored.
             # The exception is --whole-record, which is expected to store every column.
             start = 0 if columns.value is None else 1
             if any(cell for name, cell in zip(names[start:], cells[start:], strict=False) if not name):
-                report.warn_once(line, "a column without a name is ignored")
+                advice = f"name it in the header, or quote cells that contain {rows.delimiter!r}"
+                raise BadRow(line, f"the row has a cell in a column without a name: {advice}")
             record.pop("", None)
         if not exported:
             if header and cells == first:
-                report.warn_once(line, "the row repeats the header, and is imported as data")
+                raise BadRow(line, "the row repeats the header: remove it, or import each table on its own")
             if record.get(required[0], "").startswith("# "):
                 report.warn_once(line, "the row looks like a comment, and is imported as data")
             for name in required:
@@ -281,7 +284,19 @@ def _find_header(sample: list[str], line: int, delimiters: str, columns: Columns
     return -index, best
 
 
-def _find_delimiter(sample: list[str], line: int, dialect: Dialect, report: ImportReport) -> str:
+def _check_skipped(lines: list[str], line: int, delimiter: str) -> None:
+    """Raise ``BadRow`` if a line above the header, which is the last of *lines*, has the shape of a row.
+
+    Sorting a file moves its header among the rows. A title has fewer cells, or only one that is not empty.
+    """
+    *above, header = (next(csv.reader([text], delimiter=delimiter), []) for text in lines)
+    for number, cells in enumerate(above, line):
+        if len(cells) == len(header) and sum(map(bool, cells)) > 1 and not cells[0].startswith("#"):
+            advice = "move the header to the top, or begin this line with # if it is a title"
+            raise BadRow(number, f"the line looks like a row, but the header is on line {line + len(above)}: {advice}")
+
+
+def _find_delimiter(sample: list[str], line: int, dialect: Dialect) -> str:
     """Detect the delimiter of a table that has no header.
 
     The delimiter is the only candidate character that occurs in every row of *sample*.
@@ -299,7 +314,7 @@ def _find_delimiter(sample: list[str], line: int, dialect: Dialect, report: Impo
         later_rows = present[1:]
         for other in DELIMITERS if common == [","] else ():
             if other != "," and 2 * sum(other in in_row for in_row in later_rows) > len(later_rows):
-                report.warn(f"rows are split at ',', but most also contain {other!r}; pass --delimiter to be explicit")
+                raise BadRow(line, f"the delimiter is ambiguous, it could be ',' or {other!r}: pass --delimiter")
         return common[0]
     possible = common or [candidate for candidate in DELIMITERS if any(candidate in in_row for in_row in present)]
     names = " or ".join("tab" if candidate == "\t" else repr(candidate) for candidate in possible)

@@ -11,8 +11,6 @@ import attrs
 
 from huton._util.text import bytes_to_json_field, quote_bytes
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient, decode_bytes_field
-from huton.cli.tables import duplicate_keys
-from huton.cli.tables.table_records import BadRow, ImportReport
 from huton.errors import WrongType
 
 ELEMENT_TYPES: Final = ("hash", "list", "set", "zset", "stream")
@@ -122,35 +120,3 @@ def expand_collections(
         else:
             with suppress(WrongType):  # The key was overwritten during the export.
                 yield from read_element_rows(client, bucket, pair.key, warn, is_export=True)
-
-
-class CollectionTracker:
-    """Finds the first row of each collection in an import. The rows of one collection need not be adjacent."""
-
-    def __init__(self, report: ImportReport) -> None:
-        self._report = report
-        # The type of each collection and its number of rows so far, by the hash of its key.
-        self._collections: dict[int, tuple[str, int]] = {}
-        self._previous_key = self._highest_forgotten_key = b""
-
-    def add(self, line: int, row: KeyValuePair) -> KeyValuePair:
-        """Return *row*, with ``replace`` set if it starts a collection.
-
-        Raises:
-            BadRow: the input has too many collections to tell, and is not sorted by key.
-        """
-        digest, previous_key, self._previous_key = hash(row.key), self._previous_key, row.key
-        if row.key != previous_key and len(self._collections) > duplicate_keys.KEYS_MAX:
-            del self._collections[hash(previous_key)]  # Only the previous row can have exceeded the limit.
-            self._highest_forgotten_key = max(self._highest_forgotten_key, previous_key)
-        if not isinstance(row, ElementRow):
-            self._collections.pop(digest, None)
-            return row
-        if digest not in self._collections and row.key <= self._highest_forgotten_key:
-            raise BadRow(line, f"a file with more than {duplicate_keys.KEYS_MAX:,} collections must be sorted by key")
-        type, count = self._collections.get(digest, ("", 0))
-        count = count if type == row.type else 0
-        self._collections[digest] = row.type, count + 1
-        if row.type == "list" and row.member not in (b"", b"%d" % count):
-            self._report.warn_once(line, "the member of a list is not its index; the order of the rows decides")
-        return row if count else attrs.evolve(row, replace=True)

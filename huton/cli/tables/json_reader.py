@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Generator, Iterator
 from itertools import chain
 from typing import Any, Final, TextIO
@@ -40,6 +41,8 @@ If parsing stops within this margin, the last token may be incomplete because th
 """
 
 _NOT_SPACE: Final = re.compile(r"[^ \t\r\n\ufeff]")
+
+_ROW_SUFFIXES: Final = (".jsonl", ".ndjson")
 
 ObjectMember = tuple[int, str, Any]
 """One member of a JSON object, as (line number, name, value)."""
@@ -85,7 +88,7 @@ def read_json_records(
     Raises:
         BadRow: the JSON is malformed, or has an unsupported structure.
     """
-    scanner = _Scanner(start, table, line, report)
+    scanner = _Scanner(start, table, line)
     may_be_mapping = scanner.peek() == "{" and dialect.format != "jsonl"
     if may_be_mapping and (yield from _read_first_object(scanner, columns, dialect, report)):
         return
@@ -118,16 +121,18 @@ def _read_first_object(
                 raise BadRow(line, "the object is too large for one row; if each member is a key, name no columns")
         else:
             has_key = any(name in (columns.key, f"{columns.key}_base64") for _, name, _ in head)
-            if has_key or not default_columns or scanner.peek() or dialect.suffix in (".jsonl", ".ndjson"):
+            if has_key or not default_columns or scanner.peek() or dialect.suffix in _ROW_SUFFIXES:
                 record = scanner.make_object([(name, value) for _, name, value in head])
-                if has_key and default_columns and not scanner.peek() and not _is_plain_record(record, columns):
-                    report.warn_once(line, "the object is read as one row; pass --format json if each member is a key")
+                is_only_row = not scanner.peek() and dialect.suffix not in _ROW_SUFFIXES
+                if default_columns and is_only_row and not _is_plain_record(record, columns):
+                    advice = "pass --format jsonl if it is one row, or --format json if each member is a key"
+                    raise BadRow(line, f"the object is ambiguous: {advice}")
                 report.layout["format"] = "JSON, one object per row"
                 yield line, record
                 return False
             if any(name.casefold() == "value" for _, name, _ in head):
                 advice = "if it is one row, pass --key-field and --value-field; otherwise pass --format json"
-                report.warn_once(line, f"each member of the object is read as a key: {advice}")
+                raise BadRow(line, f"the object is ambiguous: {advice}")
     report.layout.update(format="JSON object that maps keys to values", key="member name", value="member value")
     for line, name, value in chain(head, members):
         if dialect.format is None and isinstance(value, list) and value and isinstance(value[0], dict):
@@ -136,9 +141,8 @@ def _read_first_object(
                 raise BadRow(line, f"{name!r} is an array of objects: {advice}")
             report.warn_once(line, f"an array of objects is stored as one value: {advice}")
         if value is None and not columns.json_values:
-            report.warn_once(line, "null is stored as the text 'null'; pass --json-values if the values are JSON")
-        # In a record, None would mean that the field is absent, so pass a null value as its JSON text.
-        yield line, {"key": name, "value": JsonNumber("null") if value is None else value}
+            raise BadRow(line, f"the value of {name!r} is null: remove it, or pass --json-values to store JSON")
+        yield line, {"key": name, "value": value}
     if scanner.peek():
         raise BadRow(scanner.line, "expected the end of the file; pass --format jsonl if each object is a row")
     return True
@@ -158,10 +162,9 @@ class _Scanner:
         line: the line number of the character that ``peek`` last returned.
     """
 
-    def __init__(self, start: str, table: TextIO, line: int, report: ImportReport) -> None:
+    def __init__(self, start: str, table: TextIO, line: int) -> None:
         self.line = line
         self._table = table
-        self._report = report
         self._buffer = start
         self._offset = 0
         self._lines_counted_to = 0
@@ -227,10 +230,11 @@ class _Scanner:
             yield line, name, self.value()[1]
 
     def make_object(self, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        """Return *pairs* as a dict, and warn if a name occurs twice."""
+        """Return *pairs* as a dict. Raise ``BadRow`` if a name occurs twice."""
         result = dict(pairs)
         if len(result) < len(pairs):
-            self._report.warn_once(self.line, "an object has a duplicate name; the last one wins")
+            ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
+            raise BadRow(self.line, f"an object has the name {name[:100]!r} twice: remove one of them")
         return result
 
     def _expect(self, allowed: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from math import inf, isinf
 from typing import Any, Final, TextIO
 
@@ -14,8 +15,8 @@ from huton._util.text import quote_bytes
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.options import parse_duration
 from huton.cli.tables.csv_reader import read_csv_records
-from huton.cli.tables.duplicate_keys import DuplicateDetector
-from huton.cli.tables.element_rows import ELEMENT_TYPES, CollectionTracker, ElementRow
+from huton.cli.tables.duplicate_keys import KeyTracker
+from huton.cli.tables.element_rows import ELEMENT_TYPES, ElementRow
 from huton.cli.tables.json_reader import JsonNumber, read_json_records, to_json
 from huton.cli.tables.table_records import (
     ELEMENT_FIELDS,
@@ -66,7 +67,7 @@ def read_rows(
         report: receives the warnings and the detected layout.
 
     Raises:
-        BadRow: a row is invalid.
+        BadRow: a row is invalid, or would overwrite an earlier one.
     """
     report.layout.update(
         format="empty",
@@ -74,15 +75,21 @@ def read_rows(
         value="the whole record as JSON" if columns.value is None else f"column {columns.value!r}",
         ttl="none",
     )
-    duplicates, collections = DuplicateDetector(report.warn), CollectionTracker(report)
+    with closing(KeyTracker(keep_last=columns.keep_last)) as keys:
+        yield from _to_rows(_read_records(table, columns, dialect, report), columns, keys, report)
+
+
+def _to_rows(
+    records: Iterator[tuple[int, Record]], columns: Columns, keys: KeyTracker, report: ImportReport
+) -> Iterator[tuple[int, KeyValuePair]]:
     seen_columns = {*columns.known(), *REVISION_FIELDS, ""}
     # In JSON a field may be absent from some rows, so only the end of the file proves that it is missing.
     ttl_missing = columns.ttl_required
     buffered: list[tuple[int, KeyValuePair]] = []
     buffered_bytes = line = 0
-    for line, cells in _read_records(table, columns, dialect, report):
+    for line, cells in records:
         pair, record = _to_row(line, cells, columns)
-        pair = collections.add(line, pair)
+        pair = keys.add(line, pair)
         if (
             columns.value is not None
             and not seen_columns.issuperset(record)
@@ -92,8 +99,6 @@ def read_rows(
             seen_columns.update(ignored)
             more = f" and {len(ignored) - SHOWN_COLUMNS_MAX} more" if len(ignored) > SHOWN_COLUMNS_MAX else ""
             report.warn(f"ignored columns: {', '.join(map(repr, ignored[:SHOWN_COLUMNS_MAX]))}{more}")
-        if not isinstance(pair, ElementRow) or pair.replace:
-            duplicates.add(line, pair.key)
         if columns.ttl in record:
             ttl_missing = False
             report.layout["ttl"] = f"column {columns.ttl!r}"
@@ -104,7 +109,6 @@ def read_rows(
             buffered, buffered_bytes = [], 0
     if ttl_missing and line:
         raise BadRow(line, f"no row has the field {columns.ttl!r}: check --ttl-column")
-    duplicates.finish()
 
 
 def _read_records(

@@ -70,6 +70,7 @@ class Columns:
         ttl: the name of the TTL column; None if there is none.
         ttl_required: the user named the TTL column, so it must exist.
         json_values: store every value as JSON, so that strings get quotes.
+        keep_last: a row may overwrite an earlier one.
     """
 
     key: str = "key"
@@ -77,6 +78,7 @@ class Columns:
     ttl: str | None = "ttl"
     ttl_required: bool = False
     json_values: bool = False
+    keep_last: bool = False
 
     @property
     def allows_elements(self) -> bool:

@@ -36,6 +36,9 @@ _EMBEDDED_FORMULA: Final = re.compile(rf'([,;\t])"?(?={_SIGN})(?![+-][0-9.eE+-]*
 A spreadsheet may split the cell at that character. A list of signed numbers does not match.
 """
 
+_FORMULA_ON_NEW_LINE: Final = re.compile(rf'[\r\n](?:[^\S\r\n]|["\x00\ufeff])*+{_SIGN}')
+"""A spreadsheet that expects another delimiter does not see the cell's quotes, and starts a row at a line break."""
+
 
 def is_export_header(line: str) -> bool:
     """Return whether *line* is the first line of an export, with any delimiter."""
@@ -84,6 +87,8 @@ def _escape_formula(record: dict[str, str | float], name: str, data: bytes, deli
 def _is_formula(text: str, delimiter: str) -> bool:
     if _FORMULA.match(text):
         return not _NUMBER.fullmatch(text)
+    if _FORMULA_ON_NEW_LINE.search(text):
+        return True
     # A cell that contains the file's own delimiter is quoted, and is not split there.
     return any(match[1] != delimiter for match in _EMBEDDED_FORMULA.finditer(text))
 

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient, KeyValuePair
-from huton.cli.tables import duplicate_keys, json_reader
+from huton.cli.tables import json_reader
 from huton.cli.tables.table_reader import read_rows
 from huton.cli.tables.table_records import Columns, Dialect, ImportReport
 from huton.cli.tables.table_writer import csv_lines
@@ -103,6 +103,8 @@ UNBALANCED_QUOTES = 'key\tvalue\na\t"Rolling\nb\ttwo\nd\tscreen of 12"\n'
         ("id;name\n7;Ada\n", "--key-column id --whole-record", {b"7": b'{"id":"7","name":"Ada"}'}),
         ("{user1}:a,1\n{user1}:b,2\n", "--no-header", {b"{user1}:a": b"1", b"{user1}:b": b"2"}),
         (",key,value,\n0,a,1,\n1,b,2,\n", "", AB),
+        ("key,value\na,0\nb,2\na,1\n", "--keep-last", AB),
+        ('{"a":0,"b":2,"a":1}', "--keep-last", AB),
         ("[]", "", {}),
         ("{}", "", {}),
     ],
@@ -129,6 +131,18 @@ def test_unambiguous_files_import_without_a_warning(
         ("key,value,ttl\na,1,1.500s\n", "", "1500 or 1.5"),
         ('{"key":"a","value":"1","ttl":"3.600"}', "", "3600 or 3.6"),
         ("key;value;ttl\na;1;2.592.000\n", "", "thousands separators"),
+        ('{"a": null}', "", "'a' is null: remove it, or pass --json-values"),
+        ('{"a": null}', "--format json", "--json-values"),
+        ('{"a": {"b": 1, "b": 2}}', "", "the name 'b' twice"),
+        ('{"key":"a","value":1,"key":"b"}', "", "the name 'key' twice"),
+        ('{"Key":"a","Value":"1"}', "", "--key-field"),
+        ('{"key":"a","value":"1","b":2}', "", "--format jsonl"),
+        ("a,1\nkey,value\nz,2\n", "", "line 1: the line looks like a row, but the header is on line 2"),
+        ("key,value\nkey,value\n", "", "repeats the header"),
+        ("key,value,\na,1,50\n", "", "line 2: the row has a cell in a column without a name"),
+        (",id\nx,1\n", "--key-column id --whole-record", "without a name"),
+        ("#May,June\na;4,50\n", "--no-header", "--delimiter"),
+        ("a,1\n", "--no-header --key-column 2", "both key and value"),
         ("[true,false]", "--no-header", "JSON object"),
         ("a,1,note\n", "--no-header", "--no-ttl"),
         ("key,value\na,1\n", "--ttl-column expires", "column 'expires'"),
@@ -156,25 +170,19 @@ def test_ambiguous_and_invalid_files_are_refused(run: Run, data: str | bytes, op
     ("data", "options", "values", "warning"),
     [
         ('Report "Q1, 2024\n\n# by Ada; v2\nkey;value\na;1\nb;2\n', "", AB, "skipped 3 lines"),
-        ('{"b": true,\n"a": null}', "", {b"a": b"null", b"b": b"true"}, "line 2: null is stored as the text"),
         ("# columns,key,value\nkey,value\na,1\nb,2\n", "", AB, "skipped 1 line"),
         ("#,key,value\n1,a,1\n2,b,2\n", "", AB, "ignored columns: '#'"),
-        ("key,value\na,0\nb,2\na,1\n", "", AB, "line 4: duplicate key 'a'"),
-        ('{"a":0,"b":2,\n"a":1}', "", AB, "line 2: duplicate key 'a'"),
         ('key\tvalue\na\t"1\t2"\n', "", {b"a": b"1\t2"}, "--quoting"),
-        ("key,value\na,1\nkey,value\n", "", {b"a": b"1", b"key": b"value"}, "repeats the header"),
         ("key,value\na,1\n", "--no-header", {b"a": b"1", b"key": b"value"}, "looks like a header"),
         ("key,value\na,1\nTotal,1\n", "", {b"a": b"1", b"Total": b"1"}, "total"),
+        ("Prices,\nkey,value\na,1\nb,2\n", "", AB, "skipped 1 line"),
+        ('{"key":"a","value":"1","b":2}', "--format jsonl", {b"a": b"1"}, "ignored columns: 'b'"),
         ("[Prices 2024]\nkey,value\na,1\nb,2\n", "", AB, "skipped 1 line"),
-        ("key,value,\na,1,50\nb,2,\n", "", AB, "line 2: a column without a name"),
-        ("#May,June\na;4,50\n", "--no-header", {b"#May": b"June", b"a;4": b"50"}, "--delimiter"),
-        ('{"Key":"a","Value":"1"}', "", {b"Key": b"a", b"Value": b"1"}, "--key-field"),
         ("a, 1\n", "--no-header", {b"a": b" 1"}, "spaces"),
         ("a,x,1\nb,x,2\n", "--no-header --value-column 3", AB, "ignored columns: '2'"),
         ("1,x,a\n2,x,b\n", "--no-header --key-column 3 --value-column 1", AB, "ignored columns: '2'"),
         ("a,1,5\nb,2,x\n", "--no-header --no-ttl", AB, "ignored columns: '3'"),
         ("key,x,ttl\na,x,1\nb,x,2\n", "--value-column TTL", AB, "ignored columns: 'x'"),
-        ('{"key":"a","value":"1","b":2}', "", {b"a": b"1"}, "--format json"),
     ],
 )
 def test_doubtful_files_import_with_a_warning(
@@ -214,13 +222,13 @@ def test_utf_16_that_was_appended_to_utf_8_is_refused(run: Run) -> None:
     assert "line 3: the file is not UTF-8" in outcome.stderr
 
 
-def test_third_column_is_read_as_ttl_with_a_warning(run: Run) -> None:
+def test_third_column_is_read_as_ttl_only_on_request(run: Run) -> None:
     implicit = run("a,1,0.500\n", "--no-header")
     explicit = run("a,1,0.500\n", "--no-header", "--ttl-column", "3")
 
-    assert implicit.ttls == explicit.ttls == {b"a": 0.5}
-    assert "--no-ttl" in implicit.stderr
-    assert explicit.stderr == ""
+    assert (implicit.code, implicit.values) == (2, {})
+    assert "--ttl-column 3" in implicit.stderr
+    assert (explicit.ttls, explicit.stderr) == ({b"a": 0.5}, "")
 
 
 def test_a_named_ttl_field_may_be_absent_from_some_records(run: Run) -> None:
@@ -229,13 +237,13 @@ def test_a_named_ttl_field_may_be_absent_from_some_records(run: Run) -> None:
     assert (outcome.values, outcome.ttls) == (AB, {b"b": 3.6})
 
 
-def test_duplicate_check_warns_when_it_reaches_its_limit(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(duplicate_keys, "KEYS_MAX", 2)
+@pytest.mark.parametrize("options", [[], ["--dry-run"]])
+@pytest.mark.parametrize("data", ["key,value\na,1\nb,2\na,3\n", '{\n"a":1,\n"b":2,\n"a":3}'])
+def test_a_repeated_key_ends_the_import_before_it_overwrites(run: Run, data: str, options: list[str]) -> None:
+    outcome = run(data, *options)
 
-    assert run("key,value\na,\nb,\nc,\nd,\n").stderr == ""
-    assert "duplicate key 'c'" in run("key,value\na,\nb,\nc,\nc,\n").stderr
-    assert "only the first 2 keys" in run("key,value\na,\nb,\nd,\nc,\nd,\n").stderr
-    assert run("key,value\n" + "a,\n" * 100).stderr.count("\n") == duplicate_keys.WARNINGS_MAX + 1
+    assert (outcome.code, outcome.values) == (2, {} if options else AB)
+    assert re.search("line 4: duplicate key 'a', which is also on line 2.*--keep-last", outcome.stderr)
 
 
 @pytest.mark.slow
@@ -281,7 +289,8 @@ def test_json_values_survive_any_chunking(mapping: dict[str, Any]) -> None:
 
 
 FORMULAS = [b"=1+1", b"@SUM(1)", b"+A1", b"-1+1", b"\t=1", b"\r=1", b" =1", "\uff1d1".encode(), b"a;=1+1", b"\xf8\x00"]
-PLAIN = [b"-7", b"+1.5", b"-1e9", b"a=b", b"a@b.c", b"[1,-2]"]
+FORMULAS += [b"a\n=1+1", b"a\r@b", b"a\r\n -1+1", b'a\n"=1']
+PLAIN = [b"a\nb=c", b"-7", b"+1.5", b"-1e9", b"a=b", b"a@b.c", b"[1,-2]"]
 
 
 @pytest.mark.parametrize("delimiter", [",", "\t"])

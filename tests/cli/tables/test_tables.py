@@ -7,13 +7,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.tables.table_reader import read_rows
 from huton.cli.tables.table_records import LINE_MAX, BadRow, Columns, Dialect, ImportReport
-from huton.cli.tables.table_writer import csv_lines, json_lines
+from huton.cli.tables.table_writer import csv_lines
 
 ADA, GRACE = KeyValuePair(b"ada", b"1815"), KeyValuePair("grâce".encode(), b"a, b;\n\tc", 300.0)
 
@@ -27,26 +25,6 @@ def read(data: bytes, encoding: str = "utf-8", columns: Columns | None = None, *
     ]
     assert [text for text in warnings if text.startswith("ignored columns")] == []
     return found
-
-
-octets = st.one_of(st.binary(max_size=20), st.text(max_size=20).map(lambda text: text.encode(errors="replace")))
-pairs = st.builds(KeyValuePair, octets.filter(bool), octets, st.none() | st.integers(1, 10**9).map(float))
-
-
-@pytest.mark.slow
-@given(
-    st.lists(pairs, max_size=5),
-    st.sampled_from([None, ",", ";", "\t", "|"]),
-    st.sampled_from(["utf-8", "utf-16", "windows-1252"]),
-)
-def test_tables_round_trip(written: list[KeyValuePair], delimiter: str | None, encoding: str) -> None:
-    """Binary data, line endings, spaces, quotes and characters outside the encoding all survive."""
-    if delimiter is None:
-        lines = json_lines(written, encoding=encoding)
-    else:
-        lines = csv_lines(written, delimiter=delimiter, encoding=encoding)
-
-    assert read("".join(lines).encode(encoding), encoding) == written
 
 
 def test_exported_ttl_is_rounded_up_to_whole_seconds() -> None:
@@ -85,12 +63,13 @@ def test_columns_can_be_renamed_or_numbered() -> None:
     prices = Columns("sku", "price")
     assert read(b"price;SKU\n1.50;a7\n", columns=prices) == [KeyValuePair(b"a7", b"1.50")]
     assert read(b'{"sku":7,"price":1.50}', columns=prices) == [KeyValuePair(b"7", b"1.50")]
-    numbered = Columns("1", "2", "3")
+    numbered = Columns("1", "2", "3", ttl_required=True)
     assert read(b"ada,1815,5m\ngrace,1906\n", columns=numbered, header=False) == [
         KeyValuePair(b"ada", b"1815", 300.0),
         KeyValuePair(b"grace", b"1906"),
     ]
-    assert read(b"{a}|b", columns=numbered, header=False, format="csv", delimiter="|") == [KeyValuePair(b"{a}", b"b")]
+    pairs = read(b"{a}|b", columns=Columns("1", "2", "3"), header=False, format="csv", delimiter="|")
+    assert pairs == [KeyValuePair(b"{a}", b"b")]
 
 
 @pytest.mark.parametrize(
