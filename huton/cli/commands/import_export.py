@@ -28,7 +28,6 @@ from huton.cli.progress import Progress
 from huton.cli.requests import bucket_option, client_options
 from huton.cli.streams import open_text, write_stdout
 from huton.cli.tables.element_rows import ElementRow, expand_collections, request_line
-from huton.cli.tables.table_reader import read_rows
 from huton.cli.tables.table_records import BadRow, Columns, Dialect, ImportReport, InputFormat, Quoting
 from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
 from huton.errors import HutonError, InvalidRequest, WrongType
@@ -417,6 +416,8 @@ def import_(
             as_json=as_json,
         )
         return
+    from huton.cli.tables.table_reader import read_rows  # Only this command needs sqlite3, which some Pythons lack.
+
     _reject_options(("prefix", "password_file"), "needs a Redis URL")
     name = "standard input" if str(file) == "-" else escape_controls(str(file))
     if format in ("json", "jsonl") and (delimiter or no_header or quoting):
