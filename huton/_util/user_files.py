@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from huton._util.object_url import ARCHIVE_NAME
-from huton._util.text import clean_setting, decode_text
+from huton._util.text import clean_setting
 
 GZIP_MAGIC: Final = b"\x1f\x8b"
 
@@ -65,11 +65,6 @@ def find_key_in_path(path: str | os.PathLike[str]) -> str:
 def is_backup_folder(path: Path) -> bool:
     """Return whether *path* is a directory, or selects an archive in one."""
     return os.path.isdir(path.parent if ARCHIVE_NAME.fullmatch(path.name) else path)  # noqa: PTH112  # hides all errors
-
-
-def read_text(file: Path) -> str:
-    """Return the text in *file*; see ``decode_text``."""
-    return decode_text(file.read_bytes())
 
 
 def open_decompressed(file: io.BufferedIOBase) -> io.BufferedReader:

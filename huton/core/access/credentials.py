@@ -51,7 +51,11 @@ def parse_credentials(data: bytes) -> dict[str, Credential]:
         ConfigError: the content is invalid.
     """
     try:
-        tables = tomllib.loads(decode_text(data))
+        text = decode_text(data)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    try:
+        tables = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
         position = re.search(r" \(at line \d+, column \d+\)$", str(error))
         raise ConfigError(f"not valid TOML{position[0] if position else ''}") from None

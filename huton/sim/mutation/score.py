@@ -20,7 +20,6 @@ from typing import Final
 import attrs
 
 from huton._util.system.boot_clock import process_time
-from huton._util.user_files import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.interrupts import run_python
 from huton.sim.mix import fresh_schedule, fresh_settings
@@ -117,7 +116,7 @@ def run_mutants(
 def mutant_runner(*, first_seed: int = 0, budget_s: int = BUDGET_S) -> Callable[[Mutant], MutantResult]:
     """Return a thread-safe function that tests one mutant. See ``run_mutants`` for the arguments."""
     saved: dict[str, list[Path]] = {tier: [] for tier in CONFIG_BY_TIER}
-    schedules = {file: read_schedule(read_text(file)) for file in sorted(SAVED_SCHEDULES_DIR.glob("*.jsonl"))}
+    schedules = {file: read_schedule(file.read_text("utf-8")) for file in sorted(SAVED_SCHEDULES_DIR.glob("*.jsonl"))}
     # Try the cheapest schedules first: the shrunk ones, then the others by duration.
     for file in sorted(
         schedules, key=lambda file: (schedules[file].calls is None, schedules[file].options.duration_ns)
@@ -133,7 +132,7 @@ def failing_schedule(result: MutantResult) -> Schedule:
         return fresh_schedule(int(name.removeprefix("mix seed ")))
     if name.startswith("seed "):
         return CONFIG_BY_TIER[result.mutant.tier].schedule(int(name.removeprefix("seed ")))
-    schedule = read_schedule(read_text(SAVED_SCHEDULES_DIR / name))
+    schedule = read_schedule((SAVED_SCHEDULES_DIR / name).read_text("utf-8"))
     return attrs.evolve(schedule, seed=int(seed)) if seed else schedule
 
 
@@ -205,10 +204,10 @@ def _suits(mutant: Mutant, mix_seed: int) -> bool:
 def _iter_replays(saved: Sequence[Path], first_seed: int) -> Iterator[tuple[str, Schedule]]:
     """Yield each *saved* schedule once unchanged, and then repeat all of them with new seeds."""
     for file in saved:
-        yield file.name, read_schedule(read_text(file))
+        yield file.name, read_schedule(file.read_text("utf-8"))
     for seed in count(first_seed) if saved else ():
         for file in saved:
-            yield f"{file.name} with seed {seed}", attrs.evolve(read_schedule(read_text(file)), seed=seed)
+            yield f"{file.name} with seed {seed}", attrs.evolve(read_schedule(file.read_text("utf-8")), seed=seed)
 
 
 def _search_seeds(

@@ -71,6 +71,12 @@ def test_invalid_files_are_explained_without_secrets(text: str, message: str) ->
     assert "s3cret" not in str(caught.value) + repr(parse_credentials(VALID.encode()))
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_a_file_must_be_utf_8(encoding: str) -> None:
+    with pytest.raises(ConfigError, match="line 1 is not UTF-8"):
+        parse_credentials(VALID.encode(encoding))
+
+
 def test_the_documented_file_is_valid() -> None:
     """The example in the security guide grants what it says."""
     page = (Path(__file__).parents[3] / "docs/operate/security.md").read_bytes()

@@ -77,15 +77,6 @@ def test_blocks_stay_small_and_hold_no_removed_elements() -> None:
     assert (restored.call("ZCARD", "z"), restored.call("ZSCORE", "z", member(1))) == (10, None)
 
 
-def test_only_a_cluster_with_collections_needs_version_2() -> None:
-    harness = CallHarness()
-    harness.call("SET", "string", "x")
-    assert blocks_of(harness)[0].startswith(b"huton-backup 1\n")
-    harness.call("SADD", "small", "x")
-    assert blocks_of(harness)[0].startswith(b"huton-backup 2\n")
-    assert blocks_of(restore(read(blocks_of(harness))))[0].startswith(b"huton-backup 2\n")
-
-
 def test_restored_collections_expire_and_count_towards_the_size_limit() -> None:
     harness = filled(200)
     harness.apply(SetSizeLimit(BUCKET, 10**6))

@@ -386,7 +386,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         ),
         1,
         {
-            "version_min": 1,
+            "version_min": 5,
             "version_max": 5,
             "cluster_id": None,
             "node": MEMBER.id,

@@ -84,14 +84,15 @@ def test_largest_bootstrap_notice_fits_the_handshake_frame_limit() -> None:
     assert len(encode_bootstrap(notice)) <= HELLO_BYTES_MAX
 
 
-@pytest.mark.parametrize(("least", "most", "agreed"), [(1, 1, 1), (0, 9, 5), (1, 2, 2)])
+@pytest.mark.parametrize(("least", "most", "agreed"), [(1, 5, 5), (5, 9, 5)])
 def test_newest_common_version_is_chosen(least: int, most: int, agreed: int) -> None:
     """Each side derives the same version from the other's range."""
     assert common_version(attrs.evolve(HELLO, version_min=least, version_max=most)) == agreed
 
 
-@pytest.mark.parametrize(("least", "most"), [(6, 7), (0, 0), (5, 4)])
-def test_no_common_version_raises_remote_error(least: int, most: int) -> None:
-    """The error names the node and both version ranges."""
-    with pytest.raises(RemoteError, match=f"node-1#.* versions {least} to {most}.* 1 to 5"):
+@pytest.mark.parametrize(
+    ("least", "most", "problem"), [(6, 7, "versions 6 to 7.* 5 to 5"), (1, 4, r"before 0\.8\.0.*: upgrade it")]
+)
+def test_no_common_version_raises_remote_error(least: int, most: int, problem: str) -> None:
+    with pytest.raises(RemoteError, match=f"node-1#.* {problem}"):
         common_version(attrs.evolve(HELLO, version_min=least, version_max=most))

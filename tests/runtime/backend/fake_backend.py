@@ -60,6 +60,9 @@ class FakeBackend:
     async def checkpoint(self) -> None:
         pass
 
+    async def request_version(self, version: int) -> None:
+        """Do nothing, like a cluster whose members hold the version."""
+
     async def wait_for_cluster(self) -> None:
         pass
 

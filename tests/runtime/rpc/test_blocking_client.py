@@ -253,14 +253,14 @@ def test_a_forked_child_leaves_the_connection_to_its_parent(script):
 
 def test_a_read_takes_another_route_only_while_the_client_is_busy(script):
     def read_meanwhile(sock):
-        assert node.client.query(b"inner", 3, 2) == b"other route"
+        assert node.client.query(b"inner", 3) == b"other route"
         return reply()(sock)
 
     node, calls = script([WELCOME, reply(revision=5), read_meanwhile]), []
     node.client.when_busy = lambda *arguments: calls.append(arguments) or b"other route"
 
     assert [node.client.query(b"outer", None) for _ in range(2)] == [b"done"] * 2
-    assert calls == [(b"inner", 5, 2)]
+    assert calls == [(b"inner", 5)]
 
 
 def test_a_link_is_a_separate_connection_with_a_short_timeout(script):

@@ -13,7 +13,13 @@ import huton.sync
 from huton._runtime.rpc import server
 from huton.core.kv.queries import ValueQuery, encode_query
 from huton.core.wire.frames import FrameReader
-from huton.core.wire.rpc import ClientChallenge, ClientHello, QueryRequest, decode_client_frame, encode_client_frame
+from huton.core.wire.rpc import (
+    ClientChallenge,
+    QueryRequest,
+    decode_client_frame,
+    encode_client_frame,
+    encode_hello,
+)
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -35,7 +41,7 @@ def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
             for _ in range(8)
         ]
         for connection in silent:
-            connection.sendall(encode_client_frame(ClientHello()))
+            connection.sendall(encode_hello(0))
             reader = FrameReader()
             reader.feed(connection.recv(1 << 16))
             frame = reader.next_frame()
@@ -56,7 +62,7 @@ def test_a_client_that_dies_with_too_many_unread_replies_is_disconnected(tmp_pat
         node.bucket("b").set("k", bytes(8 << 20))
         core = node._inner._backend.core
         with socket.create_connection((node.address.host, node.address.port), DEADLINE_S) as client:
-            client.sendall(encode_client_frame(ClientHello()) + request * 2)
+            client.sendall(encode_hello(0) + request * 2)
             (served,) = wait_until(lambda: server._connections_by_node.get(core))
             wait_until(served._is_busy)
             client.sendall(request)

@@ -22,28 +22,25 @@ from huton.core.wire.rpc import (
     NodeRequest,
     QueryRequest,
 )
-from huton.errors import NoLeader, NotUpgraded, OutcomeUnknown, ReadOnly, WrongCluster
+from huton.errors import NoLeader, OutcomeUnknown, ReadOnly, WrongCluster
 from tests.runtime.rpc.scripted_node import REQUEST_S, WELCOME, on_virtual_time
 
 
 @on_virtual_time
-async def test_each_kind_of_call_is_sent_at_once_even_to_the_oldest_node(scene):
+async def test_each_kind_of_call_is_sent_at_once(scene):
     client, peer = scene.client, await scene.connect()
     write = await scene.write(peer)
     await scene.start("query", client.query, b"query")
     await scene.start("call", client.call_node, "status", b"arguments")
     query, call = await peer.receive(), await peer.receive()
-    client.notify_node("too new", b"", 2)
-    client.notify_node("supported", b"", 1)
-    assert (await peer.receive()).what == "supported"
+    client.notify_node("notice", b"")
+    assert (await peer.receive()).what == "notice"
     client.probe(lambda result: scene.results.update(probe=result))
     probe = await peer.receive()
-    await scene.start("too new", client.query, b"query", 2)
 
     await peer.send(*[ClientReply(sent.id, b"%d" % number) for number, sent in enumerate([write, query, call, probe])])
 
     assert (query, call) == (QueryRequest(query.id, b"query"), NodeRequest(call.id, "status", b"arguments"))
-    assert isinstance(scene.results.pop("too new"), NotUpgraded)
     assert scene.results == {"write": b"0", "query": b"1", "call": b"2", "probe": b"3"}
 
 
@@ -56,7 +53,7 @@ async def test_a_call_times_out_soon_after_the_node_would_have_reported_its_own_
     elif kind == "probe":
         client.probe(lambda result: scene.results.update(probe=result))
     else:
-        client.notify_node("method", b"", 1)
+        client.notify_node("method", b"")
     await trio.sleep(1)
     await peer.send(ClientKeepAlive(0))
 
@@ -170,7 +167,7 @@ async def test_closing_fails_the_calls_and_ends_the_session(scene, is_reading):
     with pytest.raises(Closed):
         await client.query(b"query")
     with pytest.raises(Closed):
-        client.notify_node("method", b"", 1)
+        client.notify_node("method", b"")
 
 
 @on_virtual_time

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import ExitStack, aclosing
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,13 @@ import trio
 
 import huton
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
-from huton.core.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
+from huton.core.wire.rpc import (
+    ClientReply,
+    NodeRequest,
+    decode_client_frame,
+    encode_client_frame,
+    encode_hello,
+)
 from tests.runtime.rpc.contract import check_node
 from tests.runtime.rpc.nodes import connect
 from tests.support.agents import free_addresses
@@ -142,7 +147,7 @@ def test_malformed_request_fails_alone_in_a_pipeline(tmp_path: Path) -> None:
     with huton.sync.open_node(config) as node:
         node.wait_ready()
         with socket.create_connection((node.address.host, node.address.port), DEADLINE_S) as program:
-            program.sendall(b"".join(map(encode_client_frame, (ClientHello(), *asked))))
+            program.sendall(encode_hello(0) + b"".join(map(encode_client_frame, asked)))
             reader, answers = FrameReader(FRAME_BYTES_MAX), {}
             while len(answers) < len(asked):
                 reader.feed(program.recv(1 << 16))
@@ -182,33 +187,6 @@ def test_calls_fail_over_to_a_discovered_member(tmp_path: Path) -> None:
             assert [far.bucket("b").increment("n") for _ in range(3)] == [1, 2, 3]
             nodes[0].close()
             assert [far.bucket("b").increment("n") for _ in range(3)] == [4, 5, 6]
-
-
-def test_older_member_refuses_only_newer_calls(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The client does not send calls that the member does not support, and other calls still work."""
-    monkeypatch.setattr("huton._runtime.rpc.server.RPC_VERSION", 1)
-    config = make_config(tmp_path)
-    with huton.sync.open_node(config) as node, connect(str(node.address)) as far:
-        far.wait_ready()
-        for refused in (far.transaction, partial(far.lock, "l")):
-            with pytest.raises(huton.NotUpgraded, match="upgrade"), refused():
-                pass
-        assert far.bucket("b").increment("n") == 1
-    assert caplog.records == []  # The client does not release a lock that it never requested.
-
-
-def test_a_view_on_an_older_member_refuses_collections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The view stays open for the reads that the member supports."""
-    monkeypatch.setattr("huton._runtime.rpc.server.RPC_VERSION", 2)
-    config = make_config(tmp_path)
-    with huton.sync.open_node(config) as node, connect(str(node.address)) as far:
-        far.wait_ready()
-        with far.view() as view:
-            with pytest.raises(huton.NotUpgraded, match="upgrade"):
-                view.bucket("b").as_set("s").count()
-            assert view.bucket("b").get("k") is None
 
 
 def test_oversized_watch_batch_is_never_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

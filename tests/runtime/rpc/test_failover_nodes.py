@@ -12,6 +12,7 @@ import pytest
 
 import huton
 from huton._runtime.rpc import failover
+from huton._util.version import DATA_VERSION
 from huton.core.kv.commands import (
     Append,
     Command,
@@ -24,6 +25,7 @@ from huton.core.kv.commands import (
 )
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
+    RPC_VERSION,
     BeginSession,
     ClientHello,
     ClientMessage,
@@ -57,7 +59,7 @@ class RawClient:
         host, _, port = address.rpartition(":")
         self._socket = socket.create_connection((host, int(port)), DEADLINE_S)
         self._reader = FrameReader(FRAME_BYTES_MAX)
-        self.welcome = self.request(ClientHello(1, 2, 0, updates))
+        self.welcome = self.request(ClientHello(1, RPC_VERSION, 0, updates, DATA_VERSION))
 
     def request(self, message: ClientMessage) -> Any:
         self._socket.sendall(encode_client_frame(message))
@@ -102,7 +104,7 @@ def test_calls_watches_and_blocking_reads_leave_a_cut_off_member(nodes: Nodes, m
 
 @pytest.mark.slow
 def test_a_member_out_of_contact_tells_clients_or_disconnects_them(nodes: Nodes) -> None:
-    """Older clients are disconnected only if they wait for a quorum."""
+    """Clients without updates are disconnected only if they wait for a quorum."""
     nodes.start("a", expect=2, peers=nodes.addresses["b"])
     nodes.start("b", expect=2, peers=nodes.addresses["a"]).wait_ready(timeout=DEADLINE_S)
     with ExitStack() as stack:

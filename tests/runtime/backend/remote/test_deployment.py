@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import attrs
 import pytest
 import trio
-from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION
 
 from huton._runtime.backend.remote.deployment import RECONNECT_DELAY_S, SettingsCheck, offer_deployment
 from huton._runtime.shared.config import describe_deployment, describe_node, describe_settings

@@ -398,24 +398,6 @@ def test_turns_are_invisible_and_end_with_the_contention() -> None:
 
 
 @pytest.mark.slow
-def test_no_turns_are_taken_through_an_older_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    def unknown_query(*_: object) -> None:
-        raise huton.InvalidRequest("invalid query")
-
-    async def program(node: Any) -> None:
-        async with trio.open_nursery() as nursery:
-            for _ in range(6):
-                nursery.start_soon(node.transact, lambda transaction: (add(transaction), seen.extend(turn_locks(node))))
-
-    seen: list[bytes] = []
-    monkeypatch.setattr(TurnsQuery, "evaluate", unknown_query)
-    with simulated() as (cluster, *_):
-        cluster.start(program)
-        cluster.finished()
-        assert (cluster.bucket("b").get("n"), seen) == (b"18", [])
-
-
-@pytest.mark.slow
 def test_conflict_says_how_often_the_transaction_was_tried() -> None:
     """A turn does not protect against plain writes: the commit's conditions decide."""
     calls: list[None] = []
