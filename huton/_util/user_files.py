@@ -1,4 +1,4 @@
-"""Find and read the files that users name: paths in settings, text files, and data that may be compressed."""
+"""Find and read the files that users name: paths in settings, and data that may be compressed."""
 
 from __future__ import annotations
 
@@ -9,14 +9,10 @@ import re
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 from huton._util.object_url import ARCHIVE_NAME
-from huton._util.text import MARKDOWN_FENCE, clean_setting, decode_text
-
-if TYPE_CHECKING:
-    from importlib.resources.abc import Traversable
-
+from huton._util.text import clean_setting
 
 GZIP_MAGIC: Final = b"\x1f\x8b"
 
@@ -69,17 +65,6 @@ def find_key_in_path(path: str | os.PathLike[str]) -> str:
 def is_backup_folder(path: Path) -> bool:
     """Return whether *path* is a directory, or selects an archive in one."""
     return os.path.isdir(path.parent if ARCHIVE_NAME.fullmatch(path.name) else path)  # noqa: PTH112  # hides all errors
-
-
-def read_text(file: Path | Traversable) -> str:
-    """Return the text in *file*. Lines that open or close a Markdown code block are replaced by empty lines.
-
-    Raises:
-        ValueError: see ``huton._util.text.decode_text``.
-        OSError: the file cannot be read.
-    """
-    lines = decode_text(file.read_bytes()).split("\n")
-    return "\n".join("" if line.startswith(MARKDOWN_FENCE) else line for line in lines)
 
 
 def open_decompressed(file: io.BufferedIOBase) -> io.BufferedReader:

@@ -8,11 +8,23 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Generator, Iterator
+from collections import Counter
+from collections.abc import Generator, Iterator
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
-from huton.cli.tables.table_records import LINE_MAX, REVISION_FIELDS, BadRow, Columns, Dialect, ImportReport, Record
+from huton.cli.tables.table_records import (
+    LINE_MAX,
+    REVISION_FIELDS,
+    BadRow,
+    Columns,
+    Dialect,
+    ImportReport,
+    Record,
+    check_text,
+    count_line_breaks,
+    encoding_error,
+)
 
 CHUNK_CHARACTERS: Final = 1 << 16
 
@@ -29,6 +41,8 @@ If parsing stops within this margin, the last token may be incomplete because th
 """
 
 _NOT_SPACE: Final = re.compile(r"[^ \t\r\n\ufeff]")
+
+_ROW_SUFFIXES: Final = (".jsonl", ".ndjson")
 
 ObjectMember = tuple[int, str, Any]
 """One member of a JSON object, as (line number, name, value)."""
@@ -59,13 +73,13 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
 def read_json_records(
-    start: str, read: Callable[[int], str], line: int, *, columns: Columns, dialect: Dialect, report: ImportReport
+    start: str, table: TextIO, line: int, *, columns: Columns, dialect: Dialect, report: ImportReport
 ) -> Iterator[tuple[int, Record]]:
     """Yield (line number, record) for each row of a JSON input.
 
     Args:
         start: the beginning of the input, which the caller has already read.
-        read: ``read(n)`` returns up to n further characters of the input.
+        table: the rest of the input.
         line: the line number of *start*.
         columns: the fields to use.
         dialect: may specify whether a top-level object is a record or maps keys to values.
@@ -74,7 +88,7 @@ def read_json_records(
     Raises:
         BadRow: the JSON is malformed, or has an unsupported structure.
     """
-    scanner = _Scanner(start, read, line, report)
+    scanner = _Scanner(start, table, line)
     may_be_mapping = scanner.peek() == "{" and dialect.format != "jsonl"
     if may_be_mapping and (yield from _read_first_object(scanner, columns, dialect, report)):
         return
@@ -107,16 +121,18 @@ def _read_first_object(
                 raise BadRow(line, "the object is too large for one row; if each member is a key, name no columns")
         else:
             has_key = any(name in (columns.key, f"{columns.key}_base64") for _, name, _ in head)
-            if has_key or not default_columns or scanner.peek() or dialect.suffix in (".jsonl", ".ndjson"):
+            if has_key or not default_columns or scanner.peek() or dialect.suffix in _ROW_SUFFIXES:
                 record = scanner.make_object([(name, value) for _, name, value in head])
-                if has_key and default_columns and not scanner.peek() and not _is_plain_record(record, columns):
-                    report.warn_once(line, "the object is read as one row; pass --format json if each member is a key")
+                is_only_row = not scanner.peek() and dialect.suffix not in _ROW_SUFFIXES
+                if default_columns and is_only_row and not _is_plain_record(record, columns):
+                    advice = "pass --format jsonl if it is one row, or --format json if each member is a key"
+                    raise BadRow(line, f"the object is ambiguous: {advice}")
                 report.layout["format"] = "JSON, one object per row"
                 yield line, record
                 return False
             if any(name.casefold() == "value" for _, name, _ in head):
                 advice = "if it is one row, pass --key-field and --value-field; otherwise pass --format json"
-                report.warn_once(line, f"each member of the object is read as a key: {advice}")
+                raise BadRow(line, f"the object is ambiguous: {advice}")
     report.layout.update(format="JSON object that maps keys to values", key="member name", value="member value")
     for line, name, value in chain(head, members):
         if dialect.format is None and isinstance(value, list) and value and isinstance(value[0], dict):
@@ -125,9 +141,8 @@ def _read_first_object(
                 raise BadRow(line, f"{name!r} is an array of objects: {advice}")
             report.warn_once(line, f"an array of objects is stored as one value: {advice}")
         if value is None and not columns.json_values:
-            report.warn_once(line, "null is stored as the text 'null'; pass --json-values if the values are JSON")
-        # In a record, None would mean that the field is absent, so pass a null value as its JSON text.
-        yield line, {"key": name, "value": JsonNumber("null") if value is None else value}
+            raise BadRow(line, f"the value of {name!r} is null: remove it, or pass --json-values to store JSON")
+        yield line, {"key": name, "value": value}
     if scanner.peek():
         raise BadRow(scanner.line, "expected the end of the file; pass --format jsonl if each object is a row")
     return True
@@ -147,10 +162,9 @@ class _Scanner:
         line: the line number of the character that ``peek`` last returned.
     """
 
-    def __init__(self, start: str, read: Callable[[int], str], line: int, report: ImportReport) -> None:
+    def __init__(self, start: str, table: TextIO, line: int) -> None:
         self.line = line
-        self._read = read
-        self._report = report
+        self._table = table
         self._buffer = start
         self._offset = 0
         self._lines_counted_to = 0
@@ -170,7 +184,7 @@ class _Scanner:
             if not self._fill():
                 return ""
         self._offset = match.start()
-        self.line += _count_line_breaks(self._buffer[self._lines_counted_to : self._offset])
+        self.line += count_line_breaks(self._buffer[self._lines_counted_to : self._offset])
         self._lines_counted_to = self._offset
         return match[0]
 
@@ -183,7 +197,7 @@ class _Scanner:
             except RecursionError:
                 raise BadRow(self.line, "invalid JSON: it is nested too deeply") from None
             except json.JSONDecodeError as error:
-                line = self.line + _count_line_breaks(self._buffer[self._offset : error.pos])
+                line = self.line + count_line_breaks(self._buffer[self._offset : error.pos])
                 truncated = error.msg.startswith("Unterminated") or error.pos + TOKEN_MAX > len(self._buffer)
                 if not (truncated and self._fill()):
                     raise BadRow(line, f"invalid JSON: {error.msg.removesuffix(' at')}") from None
@@ -216,10 +230,11 @@ class _Scanner:
             yield line, name, self.value()[1]
 
     def make_object(self, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        """Return *pairs* as a dict, and warn if a name occurs twice."""
+        """Return *pairs* as a dict. Raise ``BadRow`` if a name occurs twice."""
         result = dict(pairs)
         if len(result) < len(pairs):
-            self._report.warn_once(self.line, "an object has a duplicate name; the last one wins")
+            ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
+            raise BadRow(self.line, f"an object has the name {name[:100]!r} twice: remove one of them")
         return result
 
     def _expect(self, allowed: str) -> str:
@@ -242,15 +257,12 @@ class _Scanner:
         if pending > LINE_MAX:
             raise BadRow(self.line, f"JSON value is too long: expected fewer than {LINE_MAX:,} characters")
         try:
-            more = self._read(max(CHUNK_CHARACTERS, min(pending, LINE_MAX - pending)))
+            more = self._table.read(max(CHUNK_CHARACTERS, min(pending, LINE_MAX - pending)))
         except UnicodeError:
-            raise BadRow(self.line, "cannot decode the text at or after this line: check --encoding") from None
+            raise encoding_error(self.line, self._table.encoding) from None
         self._buffer = self._buffer[self._lines_counted_to :] + more
+        check_text(self._buffer, self.line, self._table.encoding)
         self._discarded += self._lines_counted_to
         self._offset -= self._lines_counted_to
         self._lines_counted_to = 0
         return bool(more)
-
-
-def _count_line_breaks(text: str) -> int:
-    return text.count("\n") + text.count("\r") - text.count("\r\n")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from math import inf, isinf
 from typing import Any, Final, TextIO
 
@@ -14,8 +15,8 @@ from huton._util.text import quote_bytes
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.options import parse_duration
 from huton.cli.tables.csv_reader import read_csv_records
-from huton.cli.tables.duplicate_keys import DuplicateDetector
-from huton.cli.tables.element_rows import ELEMENT_TYPES, CollectionTracker, ElementRow
+from huton.cli.tables.duplicate_keys import KeyTracker
+from huton.cli.tables.element_rows import ELEMENT_TYPES, ElementRow
 from huton.cli.tables.json_reader import JsonNumber, read_json_records, to_json
 from huton.cli.tables.table_records import (
     ELEMENT_FIELDS,
@@ -26,7 +27,10 @@ from huton.cli.tables.table_records import (
     Dialect,
     ImportReport,
     Record,
+    check_text,
+    encoding_error,
 )
+from huton.cli.tables.table_writer import is_export_header
 
 TRACKED_COLUMNS_MAX: Final = 200
 """Maximum number of distinct column names that an import remembers.
@@ -63,7 +67,7 @@ def read_rows(
         report: receives the warnings and the detected layout.
 
     Raises:
-        BadRow: a row is invalid.
+        BadRow: a row is invalid, or would overwrite an earlier one.
     """
     report.layout.update(
         format="empty",
@@ -71,15 +75,21 @@ def read_rows(
         value="the whole record as JSON" if columns.value is None else f"column {columns.value!r}",
         ttl="none",
     )
-    duplicates, collections = DuplicateDetector(report.warn), CollectionTracker(report)
+    with closing(KeyTracker(keep_last=columns.keep_last)) as keys:
+        yield from _to_rows(_read_records(table, columns, dialect, report), columns, keys, report)
+
+
+def _to_rows(
+    records: Iterator[tuple[int, Record]], columns: Columns, keys: KeyTracker, report: ImportReport
+) -> Iterator[tuple[int, KeyValuePair]]:
     seen_columns = {*columns.known(), *REVISION_FIELDS, ""}
     # In JSON a field may be absent from some rows, so only the end of the file proves that it is missing.
     ttl_missing = columns.ttl_required
     buffered: list[tuple[int, KeyValuePair]] = []
     buffered_bytes = line = 0
-    for line, cells in _read_records(table, columns, dialect, report):
+    for line, cells in records:
         pair, record = _to_row(line, cells, columns)
-        pair = collections.add(line, pair)
+        pair = keys.add(line, pair)
         if (
             columns.value is not None
             and not seen_columns.issuperset(record)
@@ -89,8 +99,6 @@ def read_rows(
             seen_columns.update(ignored)
             more = f" and {len(ignored) - SHOWN_COLUMNS_MAX} more" if len(ignored) > SHOWN_COLUMNS_MAX else ""
             report.warn(f"ignored columns: {', '.join(map(repr, ignored[:SHOWN_COLUMNS_MAX]))}{more}")
-        if not isinstance(pair, ElementRow) or pair.replace:
-            duplicates.add(line, pair.key)
         if columns.ttl in record:
             ttl_missing = False
             report.layout["ttl"] = f"column {columns.ttl!r}"
@@ -101,19 +109,20 @@ def read_rows(
             buffered, buffered_bytes = [], 0
     if ttl_missing and line:
         raise BadRow(line, f"no row has the field {columns.ttl!r}: check --ttl-column")
-    duplicates.finish()
 
 
 def _read_records(
     table: TextIO, columns: Columns, dialect: Dialect, report: ImportReport
 ) -> Iterator[tuple[int, Record]]:
     line = 1
-    while (first := _read_line(table, line)) and not first.strip():
+    while (first := _read_line(table, line)) and not first.removeprefix("\ufeff").strip():
         line += 1
     if not first:
         return iter(())
+    first = first.removeprefix("\ufeff")
+    check_text(first, line, table.encoding)
     if dialect.format in ("json", "jsonl") or (dialect.format is None and _looks_like_json(first.lstrip())):
-        return read_json_records(first, table.read, line, columns=columns, dialect=dialect, report=report)
+        return read_json_records(first, table, line, columns=columns, dialect=dialect, report=report)
     return read_csv_records(_read_lines(first, table, line), line, columns, dialect, report)
 
 
@@ -122,9 +131,11 @@ def _looks_like_json(text: str) -> bool:
 
 
 def _read_lines(text: str, table: TextIO, line: int) -> Iterator[str]:
+    may_have_nul = is_export_header(text)  # An export writes a NUL like any other character.
     while text:
         if len(text) == LINE_MAX:
             raise BadRow(line, f"line is too long: expected fewer than {LINE_MAX:,} characters")
+        check_text(text.replace("\0", "") if may_have_nul else text, line, table.encoding)
         yield text
         line += 1
         text = _read_line(table, line)
@@ -134,7 +145,7 @@ def _read_line(table: TextIO, line: int) -> str:
     try:
         return table.readline(LINE_MAX)
     except UnicodeError:
-        raise BadRow(line, f"the text at or after this line is not {table.encoding}: check --encoding") from None
+        raise encoding_error(line, table.encoding) from None
 
 
 def _to_row(line: int, record: Record, columns: Columns) -> tuple[KeyValuePair, Record]:
@@ -244,7 +255,7 @@ def _encode(line: int, name: str, value: Any, *, as_json: bool) -> bytes:
     try:
         return (to_json(value) if as_json else str(value)).encode()
     except UnicodeEncodeError:
-        raise BadRow(line, f"cannot decode {name}: pass the file's encoding with --encoding") from None
+        raise BadRow(line, f"{name} has half of a surrogate pair, which is not valid Unicode") from None
     except ValueError:
         raise BadRow(line, f"{name} contains NaN or Infinity, which JSON does not allow") from None
     except RecursionError:

@@ -398,24 +398,6 @@ def test_turns_are_invisible_and_end_with_the_contention() -> None:
 
 
 @pytest.mark.slow
-def test_no_turns_are_taken_through_an_older_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    def unknown_query(*_: object) -> None:
-        raise huton.InvalidRequest("invalid query")
-
-    async def program(node: Any) -> None:
-        async with trio.open_nursery() as nursery:
-            for _ in range(6):
-                nursery.start_soon(node.transact, lambda transaction: (add(transaction), seen.extend(turn_locks(node))))
-
-    seen: list[bytes] = []
-    monkeypatch.setattr(TurnsQuery, "evaluate", unknown_query)
-    with simulated() as (cluster, *_):
-        cluster.start(program)
-        cluster.finished()
-        assert (cluster.bucket("b").get("n"), seen) == (b"18", [])
-
-
-@pytest.mark.slow
 def test_conflict_says_how_often_the_transaction_was_tried() -> None:
     """A turn does not protect against plain writes: the commit's conditions decide."""
     calls: list[None] = []
@@ -564,10 +546,10 @@ async def test_callers_proceed_if_the_release_hangs_or_the_node_closes(cluster):
 async def test_a_poll_reports_only_other_processes_and_its_result_lingers(cluster):
     node, other = cluster.node(), cluster.node()
     turns = Turns.of(node.backend)
-    assert not (turns.are_supported or await poll(node) or turns.are_in_use)
+    assert not (await poll(node) or turns.are_in_use)
     own = cluster.start(use_turn, node, 0.1)
     await settle()
-    assert turns.are_supported and await poll(node)
+    assert await poll(node)
     await own.result()
     assert not turns.is_contended(NAME)
     for pause, is_contended in ((LINGER_NS // 2, True), (LINGER_NS, False), (POLL_VALID_NS, False)):
@@ -588,7 +570,6 @@ async def test_a_poll_reports_only_other_processes_and_its_result_lingers(cluste
         (0.1, None, False, 0.2),
         (0.1, None, True, 0.01),
         (0.005, huton.NoLeader, False, 0.04),
-        (0.005, huton.InvalidRequest, False, 5),
     ],
 )
 @on_fake_cluster
@@ -607,7 +588,6 @@ async def test_the_pause_between_two_polls(cluster, round_trip, error, is_conten
     await trio.sleep(0.2 * pause)
 
     assert (turns.is_poll_due, len(node.sent(TurnsQuery))) == (True, 2)
-    assert turns.are_supported == (error is not huton.InvalidRequest)
 
 
 # ------------------------------------------------------------------ real nodes
