@@ -10,8 +10,7 @@ from typing import Any, Final, TypeVar, get_args
 import attrs
 import msgspec
 
-from huton._api.arguments import ExpireWhen
-from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX
+from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX, ExpireCondition
 from huton.core.kv.ttl import pack_time
 from huton.sim.option_types import MS, SECOND
 from huton.sim.rng import KeyedRandom
@@ -219,7 +218,7 @@ FIELDS: Final[Mapping[str, Callable[[Draw], Any]]] = {
     "Expire.ttl": lambda draw: draw.choice((0, draw.ttl(), draw.ttl(), draw.ttl(), draw.choice(LONG_TTLS))),
     "MarkAbsent.ttl": Draw.ttl,
     "keep_ttl": lambda draw: True,
-    "when": lambda draw: draw.choice(get_args(ExpireWhen)),
+    "when": lambda draw: draw.choice(get_args(ExpireCondition)),
     "bytes_max": lambda draw: draw.choice((3, 6, 60, 60)),
     "offset": lambda draw: draw.below(6),
     "AddDecimal.amount": lambda draw: draw.choice((b"0.5", b"-1.5", b"-7", b"10.25", b"inf", b"many")),

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from fractions import Fraction
 from typing import Any, Final
 
+from huton._api.arguments import EXPIRE_CONDITIONS
 from huton.core.kv import commands, conditions, results
 from huton.core.kv.commands import TTL_NS_MAX, Operation, TransactionCommand
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
@@ -43,7 +44,8 @@ def _increment(bucket: BucketModel, operation: Any) -> results.IncrementResult:
 
 
 def _expire(bucket: BucketModel, operation: commands.Expire) -> results.ChangeResult:
-    changed = bucket.set_ttl(operation.key, _ttl(operation), operation.when, operation.expected_revision)
+    when = {stored: public for public, stored in EXPIRE_CONDITIONS.items()}[operation.when] if operation.when else None
+    changed = bucket.set_ttl(operation.key, _ttl(operation), when, operation.expected_revision)
     return results.ChangeResult(changed)
 
 
