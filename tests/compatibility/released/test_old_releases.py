@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -78,10 +78,11 @@ async def serve_old_node(listening: trio.socket.SocketType, welcome: ClientWelco
     """Answer each client with *welcome*, until it disconnects."""
 
     async def serve(stream: trio.SocketStream) -> None:
-        async with stream:
-            await stream.receive_some()
-            await stream.send_all(encode_client_frame(welcome))
-            await stream.receive_some()
+        with suppress(trio.BrokenResourceError):
+            async with stream:
+                await stream.receive_some()
+                await stream.send_all(encode_client_frame(welcome))
+                await stream.receive_some()
 
     await trio.serve_listeners(serve, [trio.SocketListener(listening)])
 
