@@ -109,11 +109,13 @@ if TYPE_CHECKING:
     from huton.errors import MessagesLost as MessagesLost
     from huton.errors import NameTaken as NameTaken
     from huton.errors import NoLeader as NoLeader
+    from huton.errors import NoRoom as NoRoom
     from huton.errors import NoSpace as NoSpace
     from huton.errors import NotAnInteger as NotAnInteger
     from huton.errors import NotCertified as NotCertified
     from huton.errors import NotShared as NotShared
     from huton.errors import NotUpgraded as NotUpgraded
+    from huton.errors import OrderRefused as OrderRefused
     from huton.errors import OutcomeUnknown as OutcomeUnknown
     from huton.errors import OutdatedCopy as OutdatedCopy
     from huton.errors import Overloaded as Overloaded
@@ -122,6 +124,7 @@ if TYPE_CHECKING:
     from huton.errors import ReadOnly as ReadOnly
     from huton.errors import RemoteError as RemoteError
     from huton.errors import RequestError as RequestError
+    from huton.errors import RunsElsewhere as RunsElsewhere
     from huton.errors import SafetyViolation as SafetyViolation
     from huton.errors import SessionExpired as SessionExpired
     from huton.errors import StorageError as StorageError
@@ -196,6 +199,7 @@ _HOMES = {
     "Mirror": "huton._api.mirror",
     "NameTaken": "huton.errors",
     "NoLeader": "huton.errors",
+    "NoRoom": "huton.errors",
     "NoSpace": "huton.errors",
     "Node": "huton._api.node",
     "NodeProtocol": "huton._api.protocols",
@@ -204,6 +208,7 @@ _HOMES = {
     "NotCertified": "huton.errors",
     "NotShared": "huton.errors",
     "NotUpgraded": "huton.errors",
+    "OrderRefused": "huton.errors",
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
@@ -217,6 +222,7 @@ _HOMES = {
     "ReadOnly": "huton.errors",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
+    "RunsElsewhere": "huton.errors",
     "SafetyViolation": "huton.errors",
     "SessionExpired": "huton.errors",
     "SetView": "huton._api.collections.views_and_transactions",

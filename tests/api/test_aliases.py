@@ -25,8 +25,7 @@ def test_public_names_leave_the_wire_format_unchanged(tmp_path: Path) -> None:
         (huton.DuplicateMember, "RunsElsewhere"),
         (huton.NoSpace, "NoRoom"),
     ):
-        assert preferred is getattr(huton.errors, older)
-        assert not hasattr(huton, older)
+        assert preferred is getattr(huton, older)
         assert preferred.__name__ != older
         assert error_reply(1, preferred("message"), 0).error == older
         assert type(error_from_name(older, "message")) is preferred

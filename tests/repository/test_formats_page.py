@@ -276,7 +276,7 @@ def test_page_lists_each_enum_value(numbers: type[IntEnum]) -> None:
 def test_backup_matches_the_example_on_the_page() -> None:
     """The example under "Backups" can be read, and is written back byte for byte."""
     text = PAGE.partition("\n## Backups\n")[2].partition("the first line is followed by")[2].partition("\n\n")[0]
-    shown = b"huton-backup 1\n" + b"".join(map(bytes.fromhex, re.findall(r"`([0-9a-f ]+)`", text)))
+    shown = b"huton-backup 2\n" + b"".join(map(bytes.fromhex, re.findall(r"`([0-9a-f ]+)`", text)))
     record = b"k", b"v", 3, 5, 2, 0
 
     backup = BackupReader(BytesIO(shown))

@@ -13,8 +13,9 @@ from typing import Final
 import attrs
 
 PAGES: Final = (
-    *(f"reference/{name}.md" for name in ("limits", "clusters", "tasks", "reads", "versions")),
+    *(f"reference/{name}.md" for name in ("limits", "clusters", "tasks", "reads")),
     "internals/buffers.md",
+    "internals/formats.md",
 )
 TEXT: Final = "\n".join((Path(__file__).parents[2] / "docs" / page).read_text() for page in PAGES)
 

@@ -16,6 +16,7 @@ import trio
 from huton._api.node import Node
 from huton._api.open import open_node
 from huton._runtime.node import snapshot_transfer
+from huton._util.version import DATA_VERSION
 from huton.config import Address, Config
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
@@ -267,7 +268,9 @@ async def sender_to(node: Node, id: NodeId = PEER) -> AsyncIterator[Sender]:
         incarnations = {member.name: member.incarnation for member in node.members()}
         expected = NodeId(f"{node.name}#{incarnations[node.name]}")
         cluster_id = bytes.fromhex(node.status().cluster_id or "")
-        hello = Hello(cluster_id=cluster_id, node=id, expected=expected, address="127.0.0.1:1")
+        hello = Hello(
+            cluster_id=cluster_id, node=id, expected=expected, address="127.0.0.1:1", data_version=DATA_VERSION
+        )
         await sender.send(FrameKind.HANDSHAKE, encode_handshake(hello))
         assert await sender.receive_message() is not None
         yield sender

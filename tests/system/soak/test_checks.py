@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from huton._util.version import DATA_VERSION
 from huton.config import Address
 from huton.core.raft.types import NodeId
 from huton.core.wire.frames import FrameKind, encode_frame
@@ -190,7 +191,9 @@ def links(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Links, Address, soc
 
 def dial(proxy_address: Address) -> tuple[socket.socket, bytes]:
     """Connect to *proxy_address* as member a. Return the connection and the hello frame that was sent."""
-    hello = Hello(cluster_id=None, node=NodeId(f"a#{'0' * 32}"), expected=None, address="127.0.0.1:1")
+    hello = Hello(
+        cluster_id=None, node=NodeId(f"a#{'0' * 32}"), expected=None, address="127.0.0.1:1", data_version=DATA_VERSION
+    )
     hello_frame = encode_frame(FrameKind.HANDSHAKE, encode_handshake(hello))
     connection = socket.create_connection((proxy_address.host, proxy_address.port), DEADLINE_S)
     connection.sendall(hello_frame)

@@ -35,7 +35,6 @@ class Backend:
         self.client = SimpleNamespace(
             calls=SimpleNamespace(node_timeout_ns=None),
             guard=SimpleNamespace(is_open=True),
-            welcome=SimpleNamespace(version=REPLACEABLE_RPC_VERSION),
             check_directory=lambda: None,
             is_connected=True,
         )

@@ -12,6 +12,7 @@ import trio
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.reactor import Reactor
 from huton._runtime.node.transport.connections import PeerTransport
+from huton._util.version import DATA_VERSION
 from huton.config import Address, Config
 from huton.core.peers import AddressBook, Peers
 from huton.core.raft.types import Member, NodeId
@@ -72,7 +73,13 @@ class RecordingNode:
         raise AssertionError("unexpected remote client")
 
     def hello(self) -> Hello:
-        return Hello(cluster_id=self.cluster_id, node=self.member.id, expected=None, address=self.member.address)
+        return Hello(
+            cluster_id=self.cluster_id,
+            node=self.member.id,
+            expected=None,
+            address=self.member.address,
+            data_version=DATA_VERSION,
+        )
 
     knows_leader = True
 

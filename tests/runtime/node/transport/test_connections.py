@@ -54,7 +54,7 @@ def hello(
     cluster_id: bytes | None = None,
     name: str = NON_MEMBER,
     expected: str | None = None,
-    versions: tuple[int, int] = (1, 1),
+    versions: tuple[int, int] = (5, 5),
     data_version: int = DATA_VERSION,
 ) -> bytes:
     """Return a ``Hello`` frame from *name*, by default with the cluster id of *node*."""

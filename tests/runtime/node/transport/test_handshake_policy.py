@@ -9,6 +9,7 @@ import pytest
 from huton._runtime.node.bootstrap import BootstrapDriver
 from huton._runtime.node.transport import handshake_policy
 from huton._runtime.node.transport.handshake_policy import RPC_CLIENTS_MAX, HandshakePolicy
+from huton._util.version import DATA_VERSION_MIN
 from huton.core.bootstrap.force_new_cluster import next_cluster_info
 from huton.core.bootstrap.join import JoinProtocol
 from huton.core.bootstrap.responder import BootstrapResponder
@@ -22,7 +23,7 @@ A, B, C, NEW_A, NEW_B = (NodeId(f"{name}#{digit * 32}") for name, digit in ("a1"
 ME = Member(A, "host-a:1")
 LOST, OTHER = b"l" * 16, b"o" * 16
 OURS = next_cluster_info(ClusterInfo(LOST, Configuration((ME,))), ME, bytes).cluster_id
-VERSION, AGE_NS = 5, 100
+VERSION, AGE_NS = DATA_VERSION_MIN + 1, 100
 
 
 class Promised(JoinProtocol):
@@ -73,11 +74,12 @@ CASES = {
     "another cluster": ("member", B, {"cluster_id": OTHER}, WrongCluster),
     "another cluster with old code": ("member", B, {"cluster_id": OTHER, **OLD}, WrongCluster),
     "the lost cluster": ("member", B, {"cluster_id": LOST, "run": run()}, OutdatedCopy),
-    "the lost cluster in protocol 1": ("member", B, {"cluster_id": LOST}, OutdatedCopy),
+    "the lost cluster in a probe": ("member", B, {"cluster_id": LOST}, OutdatedCopy),
     "the lost cluster with take_over": ("member", B, {"cluster_id": LOST, "run": run(takes_over=True)}, WrongCluster),
     "a joining node": ("member", C, {"joins": True}, None),
     "a joining node with old code": ("member", C, {"joins": True, **OLD}, RemoteError),
     "a new node with old code, which must learn of the cluster": ("member", C, OLD, None),
+    "a new node below the floor": ("member", C, {"data_version": DATA_VERSION_MIN - 1}, RemoteError),
     "a replacement": ("member", NEW_B, {"joins": True}, None),
     "a new node with a member's name": ("member", NEW_B, {}, NameTaken),
     "an older node with this member's name": ("member", NEW_A, OLDER, NameTaken),
@@ -87,7 +89,7 @@ CASES = {
     "a younger twin": ("new", NEW_A, {"run": run(AGE_NS - 1)}, NameTaken),
     "a twin of the same age": ("new", NEW_A, {"run": run(AGE_NS)}, NameTaken),
     "a joining twin": ("new", NEW_A, {"joins": True, "run": run()}, NameTaken),
-    "a twin in protocol 1": ("new", NEW_A, {}, NameTaken),
+    "a twin in a probe": ("new", NEW_A, {}, NameTaken),
     "an older twin in a cluster": ("new", NEW_A, {"cluster_id": OTHER, **OLDER}, NameTaken),
     "an older twin after a promise": ("promised", NEW_A, OLDER, NameTaken),
 }
