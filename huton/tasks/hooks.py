@@ -14,6 +14,7 @@ import trio
 import huton
 from huton._runtime.runs.records import Call, evolve
 from huton._util.exception_groups import leaves
+from huton._util.system.annotations import signature_of
 from huton.tasks._calls.attempt import Attempt, current_attempt, log
 from huton.tasks._calls.connection import Hooks
 from huton.tasks._calls.functions import is_async as is_async_function
@@ -53,7 +54,7 @@ def check_hook(kind: str, hook: Any, *parameters: str) -> None:
         raise huton.InvalidRequest(f"{kind} expected {expected}, got {hook!r:.80}")
     with suppress(ValueError):  # Some built-in functions have no signature.
         try:
-            inspect.signature(hook, follow_wrapped=False).bind(*parameters)
+            signature_of(hook, follow_wrapped=False).bind(*parameters)
         except TypeError as error:
             raise huton.InvalidRequest(f"{kind} calls its hook as hook({', '.join(parameters)}): {error}") from None
 

@@ -14,7 +14,6 @@ from inspect import (
     iscoroutinefunction,
     isgenerator,
     isgeneratorfunction,
-    signature,
 )
 from itertools import count
 from math import isfinite
@@ -33,6 +32,7 @@ from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
+from huton._util.system.annotations import signature_of
 from huton.config import Config
 from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
@@ -562,7 +562,7 @@ def _check_call(function: object, args: tuple[object, ...], description: str) ->
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise InvalidRequest(f"{_name_of(function)} contains `yield`, so calling it would not run it")
     try:
-        signature(function, follow_wrapped=False).bind(*args)
+        signature_of(function, follow_wrapped=False).bind(*args)
     except ValueError:
         pass  # Some built-in functions have no signature.
     except TypeError as error:

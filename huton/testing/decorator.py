@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, Final, Literal, overload
 
 from huton._util.durations import Seconds, to_seconds
+from huton._util.system.annotations import signature_of
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.example_seeds import SEEDS_DEFAULT, seeds_of_example
@@ -197,7 +198,7 @@ def _check_test(test: object) -> inspect.Signature:
         raise InvalidRequest(f"{test.__name__}: put @given above @simulate, so that each example gets its own runs")
     if inspect.isgeneratorfunction(test) or inspect.isasyncgenfunction(test):
         raise InvalidRequest(f"{test.__name__} contains `yield`, so calling it would not run the test")
-    signature = inspect.signature(test)
+    signature = signature_of(test)
     cluster = signature.parameters.get("cluster")
     if cluster is None or cluster.kind in (cluster.VAR_POSITIONAL, cluster.VAR_KEYWORD):
         raise InvalidRequest(f"{test.__name__} must take a parameter named `cluster` to be used with simulate")

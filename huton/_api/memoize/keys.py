@@ -1,8 +1,8 @@
 """The keys of memoized calls.
 
 A call's *basic key* covers the function's name and the values of the arguments. Calls with the same basic key can still
-differ, for example in a captured variable or in an argument's subclass. Such a *variant* replaces the second half of
-the digest. Invalidation deletes all variants of a basic key, so it does not depend on those details.
+differ, for example in a captured variable, an argument's subclass or the order of a dict. Such a *variant* replaces the
+second half of the digest. Invalidation deletes all variants of a basic key, so it does not depend on those details.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from huton._api.arguments import Key, key_bytes
 from huton._api.memoize.methods import Receiver
 from huton._api.memoize.names import captured_variables, has_unique_code, owns_name, qualified_name, script_of
 from huton._api.memoize.values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode, is_plain
+from huton._util.system.annotations import signature_of
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
 
@@ -60,7 +61,7 @@ class CallKeys:
         if not 0 < len(encoded) <= NAME_BYTES_MAX:
             raise InvalidRequest(f"name has {len(encoded):,} bytes: expected 1 to {NAME_BYTES_MAX}")
         try:
-            self._signature: Final = inspect.signature(function)
+            self._signature: Final = signature_of(function)
         except ValueError as error:
             raise InvalidRequest(f"cannot memoize this function: {error}") from None
         self.name: Final = encoded.decode(errors="replace")

@@ -11,7 +11,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from inspect import getattr_static
 from pathlib import PurePath
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Final, TypeVar, get_args, get_origin, is_typeddict
 
 import attrs
 import msgspec
@@ -19,6 +19,7 @@ import msgspec
 from huton._api.values.pydantic_models import is_model
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
+from huton._util.system.annotations import attribute_types
 
 T = TypeVar("T")
 
@@ -288,13 +289,10 @@ class _ModelLayout(Layout):
 
 @_cached
 def field_types(kind: Any) -> Mapping[str, Any]:
-    """Return the annotations of the fields of a record or a ``TypedDict``, or nothing if they cannot be evaluated."""
+    """Return the annotations of the fields of a record or a ``TypedDict``."""
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
-    try:
-        return get_type_hints(kind, include_extras=True)
-    except Exception:
-        return {}
+    return attribute_types(kind)
 
 
 def is_url(kind: type) -> bool:

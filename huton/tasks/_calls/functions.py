@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -19,8 +18,9 @@ from typing import Any, Final
 import trio
 
 import huton
+from huton._util.system.annotations import resolve, signature_of
 from huton.tasks._calls.runtimes import current_runtime
-from huton.tasks._calls.values import dump, is_decorated, load, resolve
+from huton.tasks._calls.values import dump, is_decorated, load
 
 NO_LOOP_MESSAGES: Final = ("no running event loop", "no current event loop", "must be called from async context")
 """How asyncio and trio refuse a call from a thread without an event loop."""
@@ -42,11 +42,11 @@ class Parameters:
         self._name: Final = name
         self._codec: Final = codec
         self._types: Final = types  # The annotations that have been evaluated.
-        self._inner = _signature_of(function, follow_wrapped=True)
+        self._inner = signature_of(function)
         self._outer: inspect.Signature | None = None
         if is_decorated(function):
             with suppress(ValueError):  # A wrapper that is written in C, such as that of ``functools.cache``.
-                self._outer = _signature_of(function, follow_wrapped=False)
+                self._outer = signature_of(function, follow_wrapped=False)
         if is_workflow:
             self._outer = self._outer and _without_first(self._outer)
             if (inner := _without_first(self._inner) or self._outer) is None:
@@ -107,7 +107,7 @@ class Parameters:
     def key(self, function: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
         """Call *function*, the task's ``limit_by``, with these arguments, and with their defaults if it needs them."""
         with suppress(ValueError):  # A built-in function may have no signature.
-            if not _accepts(_signature_of(function, True), args, kwargs) and _accepts(self._inner, args, kwargs):
+            if not _accepts(signature_of(function), args, kwargs) and _accepts(self._inner, args, kwargs):
                 (bound := self._inner.bind(*args, **kwargs)).apply_defaults()
                 args, kwargs = bound.args, bound.kwargs
         try:
@@ -162,14 +162,6 @@ class Parameters:
         if name not in self._types:
             self._types[name] = resolve(self._function, annotation)
         return self._types[name]
-
-
-def _signature_of(function: Callable[..., Any], follow_wrapped: bool) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def _without_first(signature: inspect.Signature) -> inspect.Signature | None:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import base64
-import inspect
 import pickle
 from collections.abc import Callable
 from functools import partial
-from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any
 
 import huton
 from huton._api.values.exact import Mode, dump_exact, dump_plain, load_accepted
@@ -65,32 +63,3 @@ def is_decorated(function: object) -> bool:
     while isinstance(function, partial):
         function = function.func
     return hasattr(function, "__wrapped__")
-
-
-def resolve(function: object, annotation: object) -> Any:
-    """Evaluate an *annotation* of *function*. Return ``Any`` if it is missing, or exists only for type checkers."""
-    if annotation is inspect.Parameter.empty:
-        return Any
-    if type(annotation) is type:
-        return annotation
-    try:
-        namespace = getattr(_unwrap(function), "__globals__", {})
-        return get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), namespace, include_extras=True)["it"]
-    except Exception:
-        return Any
-
-
-def result_type(function: Callable[..., object]) -> Any:
-    """Return the declared type of the result of *function*."""
-    if isinstance(inner := _unwrap(function), type):
-        return inner
-    try:
-        return resolve(inner, inner.__annotations__["return"])
-    except (AttributeError, KeyError, NameError):
-        return Any
-
-
-def _unwrap(function: Any) -> Any:
-    while isinstance(function, partial):
-        function = function.func
-    return inspect.unwrap(function) if hasattr(function, "__wrapped__") else function

@@ -37,13 +37,14 @@ from huton._runtime.runs.records import (
 )
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
+from huton._util.system.annotations import result_type
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.connection import UserChange
 from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
 from huton.tasks._calls.unwinding import Suspended, unwind
-from huton.tasks._calls.values import dump_result, load, loader, result_type
+from huton.tasks._calls.values import dump_result, load, loader
 from huton.tasks._workflows.blocks import (
     Block,
     Blocks,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from inspect import iscoroutinefunction, signature
+from inspect import iscoroutinefunction
 from typing import Any, Final, TypeGuard
 
 import attrs
@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from huton._runtime.runs.records import Call, State, evolve
+from huton._util.system.annotations import signature_of
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.options import options_of, parse_bucket, parse_nodes
 
@@ -225,7 +226,7 @@ def _is_predicate(value: object) -> TypeGuard[Callable[[BaseException], object]]
 
 def _takes_one_argument(function: Callable[..., object]) -> bool:
     try:
-        signature(function, follow_wrapped=False).bind(None)  # A decorator may supply further arguments.
+        signature_of(function, follow_wrapped=False).bind(None)  # A decorator may supply further arguments.
     except TypeError:
         return False
     except ValueError:  # Some built-in functions have no signature.

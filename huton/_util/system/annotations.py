@@ -1,0 +1,77 @@
+"""Read the signatures and annotations of the application's functions and classes, on every version of Python.
+
+An annotation may name a class that is defined later, or only for type checkers. Since Python 3.14 it needs no quotes
+for that, and ``inspect.signature`` raises ``NameError``. Each annotation is evaluated alone, so that such a name does
+not affect the others.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, TypeVar, get_type_hints
+
+T = TypeVar("T")
+
+# Any, throughout this module: the application's functions and classes, and type expressions.
+
+
+def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Like ``inspect.signature``, but no annotation can make it fail. Pass those that you need to ``resolve``."""
+    return _read(partial(inspect.signature, function, follow_wrapped=follow_wrapped), "annotation_format")
+
+
+def resolve(owner: Any, annotation: object) -> Any:
+    """Evaluate an *annotation* of the function or class *owner*. Return ``Any`` if it is missing, or if that fails."""
+    if annotation is inspect.Parameter.empty:
+        return Any
+    if type(annotation) is type:
+        return annotation
+    with suppress(Exception):
+        owner = _unwrap(owner)
+        names, holder = getattr(owner, "__globals__", {}), SimpleNamespace(__annotations__={"it": annotation})
+        parameters = {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+        if not isinstance(owner, type):
+            return get_type_hints(holder, names, parameters, include_extras=True)["it"]
+        # The module wins, because a field can have the name of its type. Only a class may use ``Final``.
+        names = {**vars(owner), **getattr(sys.modules.get(owner.__module__), "__dict__", {})}
+        return get_type_hints(type("Holder", (), vars(holder)), names, parameters, include_extras=True)["it"]
+    return Any
+
+
+def result_type(function: Callable[..., object]) -> Any:
+    """Return the declared type of the result of *function*."""
+    if isinstance(inner := _unwrap(function), type):
+        return inner
+    is_annotated = inspect.isroutine(inner)  # The annotations of another callable are those of its fields.
+    return resolve(inner, _annotations_of(inner).get("return", Any)) if is_annotated else Any
+
+
+def attribute_types(kind: type) -> dict[str, Any]:
+    """Return the declared types of the attributes of the class *kind*, including inherited ones."""
+    return {name: resolve(base, it) for base in reversed(kind.__mro__) for name, it in _annotations_of(base).items()}
+
+
+def _annotations_of(owner: Any) -> dict[str, Any]:
+    return _read(partial(inspect.get_annotations, owner), "format")
+
+
+def _read(read: Callable[..., T], keyword: str) -> T:
+    """Call *read*, which takes the format of annotations as the argument *keyword* since Python 3.14."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        with suppress(Exception):  # For example, a class is generic only for type checkers.
+            return read(**{keyword: Format.FORWARDREF})
+        return read(**{keyword: Format.STRING})
+    return read()
+
+
+def _unwrap(function: Any) -> Any:
+    while isinstance(function, partial):
+        function = function.func
+    return inspect.unwrap(function) if hasattr(function, "__wrapped__") else function
