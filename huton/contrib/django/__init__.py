@@ -32,7 +32,6 @@ and they raise ``ImproperlyConfigured``, as each use of such a backend does.
 - ``huton.W004``: a custom session engine has its own key prefix, so its sessions can be evicted.
 - ``huton.W005``: the application is not installed, so there is no worker command.
 - ``huton.W006``: the session engine is Django's ``cache`` engine, which logs users out during an outage.
-- ``huton.W007``: the session engine is ``cached_db``, and the cache does not fail open.
 
 Names are loaded when they are first used, so that this package can be imported without Django.
 """

@@ -46,7 +46,7 @@ SESSION_PREFIX: Final = "django.contrib.sessions.cache"
 """The prefix of the keys that Django's cache session engine writes."""
 
 CACHED_DB_PREFIX: Final = "django.contrib.sessions.cached_db"
-"""The prefix of the keys of the ``cached_db`` engine. They are copies of database rows, so they may be evicted."""
+"""The prefix of the keys of the ``cached_db`` engine. They are copies of database rows."""
 
 PARSED_MAX: Final = 64
 """How many parsed ``CACHES`` entries a process remembers. At the limit, it forgets all of them."""
@@ -81,10 +81,11 @@ class HutonCache(BaseCache):
     full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. The logger
     ``huton.contrib.django`` reports a process's first 100 skipped writes or unreadable values, and then every 1,000th.
 
+    The cache keeps no copies for the ``cached_db`` engine, because an outage could leave an outdated one.
+
     With the option ``fail_open``, those methods also skip the write without a quorum, unless its timeout makes it a
     deletion, and reads then miss. They do so at once, until a background read finds a quorum; only the start and the
-    end of the outage are logged. Sessions never fail open, so the option also keeps the copies of the ``cached_db``
-    engine out of the cache.
+    end of the outage are logged. Sessions never fail open.
 
     With the option ``write_behind``, ``set`` and ``aset`` return before their write has completed, and errors are only
     logged. Sessions and values above 256 KiB are never deferred, and ``set`` waits while 128 writes are pending.
@@ -94,8 +95,8 @@ class HutonCache(BaseCache):
 
     With the option ``max_staleness``, a cluster member serves hits from its own copy, which may lack what other
     processes have written or deleted in that many seconds. Misses, a ``get_many`` with a miss, values in parts,
-    sessions and their ``cached_db`` copies, ``add``, ``incr`` and ``touch`` stay linearizable. The hits of one
-    ``get_many`` may come from different moments.
+    sessions, ``add``, ``incr`` and ``touch`` stay linearizable. The hits of one ``get_many`` may come from different
+    moments.
 
     As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
     which owns the database connections, and ``aget_or_set`` calls a callable default in the event loop. ``aget`` needs
@@ -148,9 +149,11 @@ class HutonCache(BaseCache):
     # ------------------------------------------------------------------ reads
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        if _is_session_copy(key):
+            return default
         if not self.options.fail_open:
             return self._get(key, default, version)
-        return default if self._is_excluded(key) else self._fail_open([key], default, self._get, key, default, version)
+        return self._fail_open([key], default, self._get, key, default, version)
 
     def _get(self, key: Any, default: Any, version: int | None) -> Any:
         bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
@@ -166,7 +169,7 @@ class HutonCache(BaseCache):
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         # Switching threads takes much longer than a hit, so stay in the event loop while no code of the site can run.
-        is_bypassed = self.options.fail_open and (is_down(self.options) or self._is_excluded(key))
+        is_bypassed = (self.options.fail_open and is_down(self.options)) or _is_session_copy(key)
         if is_bypassed or not self._has_builtin_key(key, version):
             return await super().aget(key, default, version)
         try:
@@ -192,7 +195,7 @@ class HutonCache(BaseCache):
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         name = self._key(key, version)
-        return not self._is_excluded(key) and bool(self._fail_open([key], False, self._has_key, key, name))
+        return not _is_session_copy(key) and bool(self._fail_open([key], False, self._has_key, key, name))
 
     def _has_key(self, key: Any, name: bytes) -> bool:
         return self._local_hit(key, name) is not None or self._exists(key, name)
@@ -227,7 +230,7 @@ class HutonCache(BaseCache):
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, data, ttl = self._key(key, version), encode_value(value), self._ttl(timeout)
-        if self._is_excluded(key):
+        if _is_session_copy(key):
             self._discard(key, name)
         elif ttl == 0:
             self._buckets().sync[_is_session(key)].delete(name)
@@ -336,7 +339,7 @@ class HutonCache(BaseCache):
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         name = self._key(key, version)
-        if self._is_excluded(key):
+        if _is_session_copy(key):
             return self._discard(key, name)
         return self._buckets().sync[_is_session(key)].delete(name) > 0
 
@@ -372,16 +375,8 @@ class HutonCache(BaseCache):
         skipped_in_outages()[self.options.nodes.location, self.options.bucket] += len(keys)
         return fallback
 
-    def _is_excluded(self, key: Any) -> bool:
-        """Return whether *key* is a copy of a ``cached_db`` session, which a cache that fails open never serves.
-
-        That engine changes its database first, ignores a failed ``set``, and trusts any copy. After an outage, an old
-        copy would therefore undo each update and logout that happened during it.
-        """
-        return self.options.fail_open and _is_session_copy(key)
-
     def _discard(self, key: Any, name: bytes) -> bool:
-        """Try to delete a copy of a session. Processes without ``fail_open``, as in a deployment, still use it."""
+        """Try to delete a copy of a session. Processes of version 0.8.0, as in a deployment, still use it."""
 
         def delete() -> bool:
             return self._exists(key, name) and self._buckets().sync[_is_session(key)].delete(name) > 0
@@ -408,8 +403,7 @@ class HutonCache(BaseCache):
 
     def _store_behind(self, key: Any, name: bytes, data: bytes, ttl: float | None) -> bool:
         """Start to store *data* in the background, or return False if the caller must wait for this write."""
-        # Not even for ``cached_db``: a late write could restore a session after its user has logged out.
-        if _is_session_or_copy(key):
+        if _is_any_session(key):  # A late write could restore a session after its user has logged out.
             return False
         buckets = self._buckets()
         buckets.for_storing(is_session=False)
@@ -418,7 +412,7 @@ class HutonCache(BaseCache):
     def _local_hit(self, key: Any, name: bytes) -> bytes | None:
         """Return the value under *name* in the member's own copy, if ``max_staleness`` allows that."""
         options = self.options
-        if not options.max_staleness or _is_session_or_copy(key):
+        if not options.max_staleness or _is_any_session(key):
             return None
         buckets = self._buckets()
         if options.write_behind and buckets.background.is_pending(name):
@@ -648,7 +642,7 @@ def _is_session(key: object) -> bool:
     return isinstance(key, str) and key.startswith(SESSION_PREFIX) and not key.startswith(CACHED_DB_PREFIX)
 
 
-def _is_session_or_copy(key: object) -> bool:
+def _is_any_session(key: object) -> bool:
     """Return whether *key* belongs to the ``cache`` or ``cached_db`` engine, or to the site's subclass of either."""
     store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
     return isinstance(key, str) and key.startswith((SESSION_PREFIX, getattr(store, "cache_key_prefix", SESSION_PREFIX)))
@@ -663,8 +657,12 @@ def _is_custom_session(key: object) -> bool:
 
 
 def _is_session_copy(key: object) -> bool:
-    """Return whether *key* belongs to the ``cached_db`` engine, or to the site's subclass of it."""
-    store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
+    """Return whether *key* belongs to the ``cached_db`` engine or the site's subclass. The cache never serves those.
+
+    That engine changes its database first, ignores a failed ``set``, and trusts any copy. After an outage, an old
+    copy would therefore undo each update and logout that happened during it.
+    """
+    store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None) if settings.configured else None
     prefix = store.cache_key_prefix if store and issubclass(store, cached_db.SessionStore) else CACHED_DB_PREFIX
     return isinstance(key, str) and key.startswith((CACHED_DB_PREFIX, prefix))
 

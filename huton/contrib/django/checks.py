@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from django.conf import settings
-from django.contrib.sessions.backends import cached_db
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -124,10 +123,3 @@ def _check_sessions(name: str, options: CacheOptions) -> Iterator[checks.CheckMe
         problem = "SESSION_ENGINE treats a failed read as a missing session, so an outage logs users out."
         hint = "Use 'huton.contrib.django.sessions', or derive your engine from it. The existing sessions remain valid."
         yield checks.Warning(problem, hint, name, "huton.W006")
-    if issubclass(store, cached_db.SessionStore) and not options.fail_open:
-        problem = (
-            "SESSION_ENGINE keeps the cached copy of a session if a write to the cache fails, so an outage can undo an "
-            "update or a logout."
-        )
-        hint = "Use 'django.contrib.sessions.backends.db', or set 'fail_open' in OPTIONS. The sessions remain valid."
-        yield checks.Warning(problem, hint, name, "huton.W007")

@@ -283,12 +283,10 @@ def test_sessions_survive_eviction_and_clear(site: None, api: Any, engine: str) 
         session = store()
         session["user"] = "ada"
         api(session).create()
-        cache.set("django.contrib.sessions.cached_db123", "a copy of a row")
 
         for number in range(30):
             cache.set(number, b"x" * 1000)
         assert (cache.has_key(0), cache.has_key(29)) == (False, True)
-        assert not cache.has_key("django.contrib.sessions.cached_db123")
         cache.clear()
 
         assert not cache.has_key(29)

@@ -106,19 +106,13 @@ def test_sessions_that_could_be_evicted_are_reported(tmp_path: Path, monkeypatch
     ("engine", "expected"),
     [
         ("django.contrib.sessions.backends.cache", ["huton.W006"]),
-        ("django.contrib.sessions.backends.cached_db", ["huton.W007"]),
+        ("django.contrib.sessions.backends.cached_db", []),
         ("huton.contrib.django.sessions", []),
         ("django.contrib.sessions.backends.signed_cookies", []),
     ],
 )
 def test_sessions_that_an_outage_would_end_are_reported(engine: str, expected: list[str], tmp_path: Path) -> None:
     assert [problem.split()[0] for problem in problems({"LOCATION": tmp_path}, SESSION_ENGINE=engine)] == expected
-
-
-def test_cached_db_is_safe_in_a_cache_that_fails_open(tmp_path: Path) -> None:
-    cache = {"LOCATION": tmp_path, "OPTIONS": {"fail_open": True}}
-
-    assert problems(cache, SESSION_ENGINE="django.contrib.sessions.backends.cached_db") == []
 
 
 def test_without_the_checks_the_backend_reports_the_error(monkeypatch: pytest.MonkeyPatch) -> None:

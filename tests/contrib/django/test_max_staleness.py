@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 import huton
 from huton.contrib.django import HutonCache
-from huton.contrib.django.cache import CACHED_DB_PREFIX, SESSION_PREFIX
+from huton.contrib.django.cache import SESSION_PREFIX
 from huton.testing import SyncCluster
 
 
@@ -23,7 +23,6 @@ LINEARIZABLE = {
     "default": lambda _: new_cache().get("key"),
     "miss": lambda cache: cache.get_many(["key", "missing"]),
     "session": lambda cache: cache.get(SESSION_PREFIX),
-    "cached_db": lambda cache: cache.get(CACHED_DB_PREFIX),
     "add": lambda cache: cache.add("key", 1, timeout=0),
     "incr": lambda cache: cache.incr("key"),
     "too stale": lambda cache: time.sleep(2) or cache.get("key"),
@@ -35,7 +34,7 @@ LINEARIZABLE = {
 def test_only_recent_hits_need_no_leader(huton_cluster: SyncCluster, name):
     def program(_node):
         cache = new_cache(max_staleness=timedelta(seconds=5))
-        cache.set_many(dict.fromkeys(["key", SESSION_PREFIX, CACHED_DB_PREFIX], 1))
+        cache.set_many(dict.fromkeys(["key", SESSION_PREFIX], 1))
         time.sleep(3)
         assert (cache.get("key"), asyncio.run(cache.aget("key")), cache.get_or_set("key", 2)) == (1, 1, 1)
         assert (cache.has_key("key"), cache.get_many(["key"])) == (True, {"key": 1})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -112,36 +113,38 @@ def rows(monkeypatch):
     return table
 
 
+@pytest.mark.parametrize("fail_open", [False, True])
 @pytest.mark.parametrize("prefix", [cached_db.KEY_PREFIX, "mine."])
-def test_an_outage_undoes_no_update_or_logout_of_cached_db(huton_cluster: SyncCluster, monkeypatch, rows, prefix):
+def test_an_outage_undoes_no_update_or_logout_of_cached_db(huton_cluster, monkeypatch, rows, prefix, fail_open):
     store = type("SessionStore", (cached_db.SessionStore,), {"cache_key_prefix": prefix})
     monkeypatch.setitem(sys.modules, "my_engine", SimpleNamespace(SessionStore=store))
 
-    def session(key, fail_open=True):
+    def session(key):
         opened = store(key)
         opened._cache = new_cache(fail_open)
         return opened
 
-    def save(key, fail_open=True, **values):
-        opened = session(key, fail_open)
+    def save(key, **values):
+        opened = session(key)
         opened.update(values)
         opened.save()
 
     def program(_node):
-        # These copies date from before the option was set.
-        save("shopping", fail_open=False, cart=1)
-        save("departing", fail_open=False, user="ada")
+        save("shopping", cart=1)
+        save("departing", user="ada")
+        for key in rows:  # Version 0.8.0 has left these copies.
+            assert new_cache().add(prefix + key, session(key).load())
         time.sleep(3)
         save("shopping", cart=2)
-        session("departing").flush()
+        with suppress(*() if fail_open else (huton.NoLeader,)):
+            session("departing").flush()
 
         time.sleep(15)
-        cache = new_cache()
+        cache = new_cache(fail_open)
         assert cache.add("quorum", True)
         assert asyncio.run(cache.aget(f"{prefix}departing")) is None
         assert f"{prefix}departing" not in cache
         assert (session("shopping").load(), session("departing").load()) == ({"cart": 2}, {})
-        assert session("shopping", fail_open=False).load() == {"cart": 2}
         assert cache.skipped_writes() == 0
 
     with override_settings(SESSION_ENGINE="my_engine"):

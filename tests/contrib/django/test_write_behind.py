@@ -67,7 +67,6 @@ WAITING_CALLS = {
     "incr": lambda cache: cache.incr("k", 0) == 2,
     "delete": lambda cache: not cache.delete("other"),
     "session": lambda cache: not cache.set("django.contrib.sessions.cacheabc", {}),
-    "cached_db": lambda cache: not cache.set("django.contrib.sessions.cached_dbabc", {}),
     "queue": lambda _: get_node().queue("q").put(b""),
     "asyncio": lambda _: asyncio.run(huton.aio.Node.from_sync(get_node()).publish("c", b"")),
     "end of request": lambda _: request_finished.send(None),

@@ -77,6 +77,9 @@ class ClusterSessionTests(session_tests.CacheSessionTests):
 class CachedDatabaseSessionTests(session_tests.CacheDBSessionTests):
     """Django's ``cached_db`` session engine."""
 
+    @skip("huton keeps no copies of these sessions, because an outage could leave an outdated one")
+    def test_exists_searches_cache_first(self) -> None: ...
+
 
 @shared
 class HutonSessionTests(session_tests.CacheSessionTests):
