@@ -110,7 +110,7 @@ def is_plain(value: Any) -> bool:
     if kind is list or kind is tuple or kind is set:
         return PLAIN_TYPES.issuperset(map(type, value)) or all(map(is_plain, value))
     if kind is dict:
-        return all(map(is_plain, value.items()))
+        return len(value) < 2 and all(map(is_plain, value.items()))
     if kind is datetime:
         return _is_plain_zone(value.tzinfo)
     return not callable(value) and (isinstance(value, Enum) or _is_plain_dataclass(value)) and is_global(kind)
@@ -126,7 +126,7 @@ def _is_plain_dataclass(value: Any) -> bool:
 
 
 class ExactEncoder:
-    """Encodes what ``encode`` leaves out too: exact types, and attributes that are not fields.
+    """Encodes what ``encode`` leaves out too: exact types, the order of dicts, and attributes that are not fields.
 
     If ``encode`` leaves nothing out of a value, both give the same bytes. This class also accepts functions.
 
@@ -148,7 +148,8 @@ class ExactEncoder:
         if kind is set or kind is frozenset:
             return _tagged(kind.__name__, *sorted(map(self.encode, value)))
         if kind is dict:
-            return _tagged("dict", *sorted(map(self.encode, value.items())))
+            # The tag differs even if the keys are sorted: up to 0.8.0, "dict" stood for every order.
+            return _tagged("dict" if len(value) < 2 else "ordered dict", *map(self.encode, value.items()))
         for depth, other in enumerate(self._enclosing):
             if other is value:
                 return _tagged("cycle", encode(depth))

@@ -126,8 +126,23 @@ def test_variants_have_their_own_keys_and_are_invalidated_together() -> None:
         assert key(first)[: len(prefix)] == key(second)[: len(prefix)] == prefix
 
 
-def test_the_order_of_a_dict_does_not_matter() -> None:
-    assert key({"a": 1, "b": 2}) == key({"b": 2, "a": 1})
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda it: ((it,), {}),
+        lambda it: (([{"outer": it}],), {}),
+        lambda it: ((Data(it),), {}),
+        lambda it: ((Attrs(it),), {}),
+        lambda it: ((1,), it),
+    ],
+)
+def test_each_order_of_a_dict_has_its_own_variant(call) -> None:
+    """Version 0.8.0 stored the results of all orders under the basic key."""
+    keys, calls = CallKeys(function, "f", None), [call({"a": 1, "b": 2}), call({"b": 2, "a": 1})]
+    found = {keys.key(*each) for each in calls} | {keys._basic_key(keys._encode_call(*calls[0]))}
+
+    assert len(found) == 3
+    assert all(each.startswith(keys.prefixes(*calls[1])[0]) for each in found)
 
 
 class Text(str):
@@ -268,8 +283,8 @@ def test_unambiguous_calls_keep_the_keys_of_version_0_3(monkeypatch: pytest.Monk
     monkeypatch.setitem(sys.modules, recorded := "tests.api.test_memoize_keys", sys.modules[__name__])
     for each in (Data, Attrs, Struct, Named, Level, function, nested):
         monkeypatch.setattr(each, "__module__", recorded)
-    value = [Data(1), Attrs({"a": 1, "b": {2}}), Struct(Path("p")), Named(Level.ONE), datetime(2027, 1, 1, tzinfo=UTC)]
-    assert [key_of(called, value)[-16:] for called in (function, nested)] == [b"b943320e5dd7308d", b"9d8ff8b2d57a401f"]
+    value = [Data(1), Attrs({"b": {2}}), Struct(Path("p")), Named(Level.ONE), datetime(2027, 1, 1, tzinfo=UTC)]
+    assert [key_of(called, value)[-16:] for called in (function, nested)] == [b"bed60b385451a425", b"7a94686bd652dcd0"]
 
 
 @pytest.mark.slow
