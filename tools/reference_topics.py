@@ -85,11 +85,11 @@ supports, such as a `TypedDict`. [`Node.bucket`](nodes.md#nodebucket) lists the 
 
 | `codec` | Stores | A read returns |
 |---|---|---|
+| `"json"` (default) | JSON and a [patch](#patches) | An equal value, or else the write raises `InvalidRequest` |
+| `"exact-json"` | The same, and also [hidden fields](#secrets) | The same |
 | `"plain-json"` | Exactly what pydantic or msgspec writes | What that JSON decodes to |
-| `"exact-json"` | JSON and a [patch](#patches) | An equal value, or else the write raises `InvalidRequest` |
-| `"json"` (default) | The same, with a warning in the log for each excluded or private field | The same |
 
-`"plain-msgpack"`, `"exact-msgpack"` and `"msgpack"` are the same choices for MessagePack. With a plain codec, a
+`"msgpack"`, `"exact-msgpack"` and `"plain-msgpack"` are the same choices for MessagePack. With a plain codec, a
 `ZoneInfo` comes back as its offset, and an excluded field as its default. You can switch an existing bucket to a plain
 codec; a stored value keeps its patch until you write it again.
 
@@ -100,17 +100,24 @@ To annotate a typed bucket, write `huton.sync.CodedBucket[User]`, or `CodedBucke
 
 ### Secrets
 
-**A patch holds a model's excluded fields and private attributes, so they reach the disk and the backups.** So does a
-value that a serializer redacts. To keep a secret out of the store, exclude it and use a plain codec, or put it in a
-`SecretStr` in an excluded field or a private attribute. The reader then gets that field's default.
+A field is *hidden* if it is one of these:
+
+- excluded, with pydantic's `exclude` or `exclude_if`;
+- private: a private attribute of a model, or an attribute of an attrs class that starts with an underscore;
+- redacted: pydantic does not read its value back from what its serializer writes. That includes a rounded number, but
+  not a time that loses only its zone or a fraction of a second.
+
+The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
+default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
+omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. A dict has no hidden
+fields, even if it stands for a model, and `"pickle"` stores everything.
 
 With a plain codec, a pydantic dataclass stores the default of an excluded field, and the mask of a string that a
-field's serializer replaces with only asterisks. **Other serializers of a dataclass do not keep a secret out of the
-store**, because huton cannot tell redaction from formatting. It stores such a field in full, and logs a warning once.
-It does the same for an excluded field that has neither a constant default of its type nor an empty one.
+field's serializer replaces with only asterisks. The codec refuses its other redacted fields, and an excluded field that
+has neither a constant default of its type nor an empty one. A `BaseModel` has no such limits.
 
-To remove a member that 0.6.0 added to a set or a ranking with excluded or masked data, use `"exact-json"` or
-`"exact-msgpack"`.
+A value that was written with hidden fields keeps them until you write it again, and every codec reads them. To find or
+remove such a member of a collection, use an exact codec.
 
 ### Patches
 
@@ -122,10 +129,9 @@ You can edit the JSON with any client. An edited part is read as its text says, 
 A change to a field's serializer counts as an edit of that field. A tool that trims whitespace or converts line endings
 removes or damages the whole patch.
 
-**Add, remove or reorder list items with excluded, private or redacted fields only through a typed bucket.** A patch
-names items by position. A read raises `InvalidRequest` if a patched position is gone, or if a patched part of the text,
-such as a time, has moved. It cannot notice other moves, or those in a list that a validator filters: the hidden fields
-then go to the item that now has their position.
+A patch names list items by position. If they have hidden fields, you can append to their list or empty it, but after
+any other edit of it a read raises `InvalidRequest`. So does a read whose validator removes or moves such items. Values
+that 0.8.0 or an earlier version wrote lack this check until you write them again.
 
 In a task's record, an edit wins unless your code could have caused the difference. A patched part ignores an edit:
 

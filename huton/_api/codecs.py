@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
@@ -115,8 +116,9 @@ class Coder(Generic[V, K]):
         if (plain := self._variant("encode_plain", self.codec[0])) is self:
             return [self.encode_element(element)]
         encodings = [plain.encode(element)]
-        with suppress(InvalidRequest):  # Version 0.4 has stored elements that this one refuses.
+        with suppress(InvalidRequest):  # Earlier versions have stored elements that this one refuses.
             encodings.insert(0, self.encode_element(element))
+        with suppress(InvalidRequest):
             encodings.append(self._variant("encode_patched", self.codec[0]).encode(element))
         return list(dict.fromkeys(encodings))
 
@@ -299,7 +301,17 @@ def _encode_json(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
+def _refuse_redacted(value: object) -> None:
+    """Pydantic encodes its models, but msgspec would write all fields of its dataclasses."""
+    if "pydantic.dataclasses" in sys.modules:
+        from huton._api.values.redaction import find_redacted, refusal
+
+        if (field := find_redacted(value)) is not None:
+            raise type(error := refusal(field, "msgpack"))(f"{error}. Both need type=")
+
+
 def _encode_msgpack(value: object) -> bytes:
+    _refuse_redacted(value)
     data = msgspec.msgpack.encode(value, enc_hook=dump_model)
     msgspec.msgpack.decode(data)  # For example, a dict with a frozen dataclass as a key could not be read back.
     return data
@@ -319,6 +331,7 @@ def _canonical_json(value: object) -> bytes:
 
 
 def _canonical_msgpack(value: object) -> bytes:
+    _refuse_redacted(value)
     # The first pass orders sets. The second orders the fields of classes, which are read back as dicts.
     decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(value, enc_hook=dump_model, order="deterministic"))
     return msgspec.msgpack.encode(decoded, order="deterministic")

@@ -2,7 +2,7 @@
 
 It writes what msgspec writes. If that does not decode to the same value, it adds a patch (see ``values.patches``) where
 other readers ignore it. An edit of the value wins over its patch (see ``values.edits``). The plain codecs write no
-patch. ``docs/internals/formats.md`` describes the bytes.
+patch, and only the exact ones store hidden fields. ``docs/internals/formats.md`` describes the bytes.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ import attrs
 import msgspec
 
 from huton._api.values.classes import Classes, is_record
-from huton._api.values.edits import apply_to_text
-from huton._api.values.exact import find_patch, warn_of_hidden_fields
+from huton._api.values.edits import Part, apply_to_text, check_seals, seal
+from huton._api.values.exact import find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
-from huton._api.values.redaction import redact
+from huton._api.values.redaction import find_redacted, may_redact, redact, refusal
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
@@ -58,8 +58,9 @@ class TypedCodec:
             self._class = value_type.__pydantic_generic_metadata__["origin"] or value_type
         choice, _, self._format = name.rpartition("-")
         self._name, self._type, self._is_json = name, value_type, self._format == "json"
-        self._is_plain, self._warns = choice == "plain", not choice
+        self._is_plain, self._is_exact = choice == "plain", choice == "exact"
         self._is_equality_exact = _is_equality_exact(info)
+        self._may_redact = may_redact(value_type)
         self._decodes_new_objects = _decodes_new_objects(value_type)
         module = msgspec.json if self._is_json else msgspec.msgpack
         self._encode: Callable[[object], bytes] = module.Encoder(enc_hook=dump_model).encode
@@ -91,12 +92,12 @@ class TypedCodec:
     def __reduce__(self) -> tuple[object, ...]:
         return TypedCodec, self.arguments
 
-    def encode(self, value: object, select: Callable[[Any], Any] | None = None) -> bytes:
+    def encode(self, value: object, select: Callable[[Any], Any] | None = None, seals: bool = True) -> bytes:
         """Encode *value*. *select* can reduce its patch."""
         if type(value) is not self._class:
             self._check_class(value)
-        if self._is_plain:
-            value = redact(value)
+        if self._is_plain or self._may_redact:
+            value = self._screen(value)
         data = self._encode_native(value)
         base = self._decode(data)  # msgspec checks types only when it decodes.
         if self._is_plain:
@@ -110,9 +111,7 @@ class TypedCodec:
                 return data
             patch, to_text = quick_diff(value, base), _quick_text
         except Exception:
-            patch, to_text = find_patch(value, base, patcher := Patcher(self._type)), _exact_text
-            if self._warns:
-                warn_of_hidden_fields(patcher, self._format)
+            patch, to_text = self._find_patch(value, base, data, seals), _exact_text
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = to_text(patch)
@@ -123,30 +122,50 @@ class TypedCodec:
             Patcher(self._type).refuse_loss(patch, base, problem)
         return patched or data
 
+    def _screen(self, value: object) -> object:
+        """Deal with the hidden fields of pydantic's dataclasses, which msgspec would write into the plain encoding."""
+        if self._is_plain:
+            return redact(value, self._format)
+        if not self._is_exact and (field := find_redacted(value)):
+            raise refusal(field, self._format)
+        return value
+
+    def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
+        patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
+        redacted = patch and find_redacted(value, in_models=True)
+        if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:
+            raise refusal(field, self._format)
+        if patch and field and seals:
+            return seal(patch, self._part(data, base), patcher, has_redacted=bool(redacted), is_json=self._is_json)
+        return patch
+
+    def _part(self, data: bytes, base: object) -> Part:
+        return Part(json.loads(data) if self._is_json else msgspec.msgpack.decode(data), base)
+
     def encode_comparable(self, value: object) -> bytes:
         """Like ``encode``, but omit what ``==`` overlooks, such as which fields of a model were set."""
         return self.encode(value, essential)
 
     def encode_patched(self, value: object) -> bytes:
-        """For a plain codec, return the element that the bucket stored before it was switched to this codec."""
-        exact = cached_typed_codec(f"exact-{self._format}", self._type)
-        return exact.encode_comparable(value) if self._is_plain else self.encode_plain(value)
+        """Return the element that the default codec of version 0.8.0 has stored."""
+        return cached_typed_codec(f"exact-{self._format}", self._type).encode(value, essential, seals=False)
 
     def encode_plain(self, value: object) -> bytes:
         """Encode without a patch."""
         self._check_class(value)
+        self._screen(value)
         self._decode(data := self._encode(value))
         return data
 
     def encode_canonical(self, value: object) -> bytes:
         """Encode without a patch, sort dicts and sets, and convert each part to its declared type, such as 1 to 1.0."""
         self._check_class(value)
-        return self._encode_sorted(self._decode(self._encode(redact(value) if self._is_plain else value)))
+        return self._encode_sorted(self._decode(self._encode(self._screen(value))))
 
     def encode_new_member(self, value: object) -> bytes:
         """Like ``encode_canonical``, but refuse a value that would not be read back equal."""
         self._check_class(value)
-        base = self._decode(self._encode(redact(value) if self._is_plain else value))
+        base = self._decode(self._encode(self._screen(value)))
         if not self._is_plain and not _is_plainly_equal(value, base):
             problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
             Patcher(self._type).refuse_loss(find_patch(value, base, Patcher(self._type)), base, problem)
@@ -170,6 +189,8 @@ class TypedCodec:
         elif (text := self._inserted_patch(data, base)) is None:
             return base
         patch = json.loads(text.decode())
+        if b'"crc32"' in text:
+            check_seals(patch, self._part(data, base), Patcher(self._type, unknown_class="base", is_editable=True))
         # The usual patch only lists set fields, so it needs no comparison with the text.
         is_only_given = b'"replace"' not in text and b'"prefer"' not in text
         if is_only_given and self._decodes_new_objects and restore_given(patch, base):

@@ -268,8 +268,8 @@ class Tasks:
             task = self._registered.get(state.name)
             return state.return_value if task is None else task._result_of(state)
 
-        plain_tasks = [name for name, task in list(self._registered.items()) if task.options.codec == "plain-json"]
-        return Run(self._connection, id, load, plain_tasks=plain_tasks)
+        codecs = {name: task.options.codec for name, task in list(self._registered.items())}
+        return Run(self._connection, id, load, codecs=codecs)
 
     def runs(self, status: Status | None = None, *, limit: int = 100) -> list[RunInfo]:
         """Return up to *limit* runs with *status*, or with any status, most recently enqueued first."""

@@ -89,10 +89,10 @@ class TaskOptions(TypedDict, total=False):
             does the time for which other tasks block the event loop.
         lease: how long a run stays with a worker that has died; 30 seconds by default.
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
-        codec: "json" by default, which follows the annotations. "plain-json" stores only the JSON of a value, without
-            excluded or private fields, so the value may not arrive equal. "exact-json" is like "json", but stores those
-            fields without a warning. You can switch between these three. "pickle" accepts any picklable value, but lets
-            anyone who can write to the bucket run code in its workers and callers.
+        codec: "json" by default, which follows the annotations, and refuses to store excluded, private or redacted
+            fields. "plain-json" stores only the JSON of a value, without those fields, so the value may not arrive
+            equal. "exact-json" is like "json", but stores them. You can switch between these three. "pickle" accepts
+            any picklable value, but lets anyone who can write to the bucket run code in its workers and callers.
         limit: how many runs may be under way at once, in all workers, up to 10,000. Any number can wait. Or a
             ``Limit`` that the task shares with others.
         rate: how many tries may start, in all workers, within which duration, such as (10, 1).

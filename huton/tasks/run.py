@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -31,7 +31,7 @@ from huton.tasks._calls.attempt import current_attempt
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
 from huton.tasks._calls.deadlocks import DeadlockCheck
 from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
-from huton.tasks._calls.values import dump
+from huton.tasks._calls.values import dump, refuses_hidden_field
 from huton.tasks.errors import TaskCancelled, TaskFailed, UnknownRun, WorkerLost
 from huton.tasks.options import Seconds, check_name, to_seconds
 
@@ -59,13 +59,15 @@ class Run(Generic[R_co]):
         id: identifies the run. Store it to get the handle again in any process.
     """
 
+    _exact_tasks: Sequence[str] = ()  # A pickle of an earlier release lacks it.
+
     def __init__(
         self,
         connection: Connection,
         id: object,
         load: Callable[[State], R_co],
         *,
-        plain_tasks: Collection[str] = (),
+        codecs: Mapping[str, str] | None = None,
         by_key: bool = False,
     ) -> None:
         if not isinstance(id, str) or not RUN_ID.fullmatch(id):
@@ -74,7 +76,8 @@ class Run(Generic[R_co]):
         self._by_key = by_key
         self._connection: Final = connection
         self._load: Final = load
-        self._plain_tasks: Final = plain_tasks  # The names of the tasks that have the codec "plain-json".
+        self._plain_tasks: Final = [name for name, codec in (codecs or {}).items() if codec == "plain-json"]
+        self._exact_tasks = [name for name, codec in (codecs or {}).items() if codec in ("exact-json", "pickle")]
 
     def __repr__(self) -> str:
         return f"<huton run {self.id}>"
@@ -111,7 +114,8 @@ class Run(Generic[R_co]):
     def send(self, event: str, value: object = None) -> bool:
         """Send the workflow an event, which is kept until it calls ``Context.event`` with that name.
 
-        If this process declares the workflow with ``codec="plain-json"``, that codec also applies to *value*.
+        If this process declares the workflow, its ``codec`` decides whether the hidden fields of *value* are refused,
+        omitted or kept. Otherwise they are refused.
 
         Returns:
             True if the event was stored, which does not mean that the workflow will use it. In particular, an event
@@ -203,20 +207,27 @@ class Run(Generic[R_co]):
     async def _send(self, runtime: Runtime, event: str, value: object) -> bool:
         name = check_name("event", event)
         await self._find(runtime)
-        encode = partial(dump, f"the event {name!r}", value, type(value))
-        # An event is never pickled, because its sender need not know the workflow's codec.
-        data, patch = Exact.split(encode("plain-json") if await self._is_plain(runtime) else encode(mode="json"))
+        data, patch = Exact.split(await self._dump_event(runtime, f"the event {name!r}", value))
         step = Step(kind="event", name=name, at=time.time(), value=data, exact=patch)
         if (is_saved := await self._connection.transact(runtime, lambda store: store.deliver(self.id, step))) is None:
             raise self._unknown()
         return is_saved
 
-    async def _is_plain(self, runtime: Runtime) -> bool:
+    async def _dump_event(self, runtime: Runtime, subject: str, value: object) -> object:
+        """An event is never pickled, because its sender need not know the workflow's codec."""
+        encode = partial(dump, subject, value, type(value))
         if not self._plain_tasks:
-            return False
+            try:
+                return encode(mode="json")
+            except huton.InvalidRequest as error:
+                if not refuses_hidden_field(error):
+                    raise
         bucket = (await self._connection.node_for(runtime)).bucket(self._connection.bucket)
         state = self._decode(await runtime.call(bucket.get, keys_of(self.id)[1]))
-        return state.name in self._plain_tasks
+        if state.name in self._plain_tasks:
+            return encode("plain-json", is_guarded=bool(state.guarded))
+        codec = "exact-json" if state.name in self._exact_tasks else "json"
+        return encode(codec, "json", is_guarded=bool(state.guarded))
 
     async def _result(self, runtime: Runtime, timeout: Seconds | None) -> R_co:
         deadline = inf if timeout is None else time.monotonic() + to_seconds("timeout", timeout)

@@ -449,8 +449,8 @@ def test_a_hidden_field_that_cannot_be_stored_is_omitted(codec):
 
     for value in (Job(client=threading.Lock(), token="secret", note="kept"), Derived(token="secret", note="kept")):
         value._parent, value._owner, value._counts["a"] = value, "kept", 1
-        stored = dump("it", value, Job)
-        for copy in (load("it", stored, Job), through_codec(value, Job, codec)):
+        stored = dump("it", value, Job, "exact-json")
+        for copy in (load("it", stored, Job), through_codec(value, Job, f"exact-{codec}")):
             assert type(copy) is type(value)
             assert (copy.client, copy.token, copy._parent, copy._counts["a"]) == (None, None, None, 0)
             assert (copy.note, copy._owner, copy.model_fields_set) == ("kept", "kept", {"note"})
@@ -511,8 +511,8 @@ def test_models_keep_what_their_json_loses():
     owned = Base(hidden=3)
     owned._owner = "ada"
     for value in (Base(), Base(name="a"), owned, Derived(link="https://example.org", name="b")):
-        copies = [through_json([value], kind)[0] for kind in (list[Base], list[Other | Base])]
-        for coder in (make_coder("json", list[Base]), make_coder("msgpack", list[Base])):
+        copies = [through_json([value], kind, codec="exact-json")[0] for kind in (list[Base], list[Other | Base])]
+        for coder in (make_coder("exact-json", list[Base]), make_coder("exact-msgpack", list[Base])):
             copies += coder.decode(b"key", coder.encode([value]))
         assert [(each, each.model_fields_set) for each in copies] == [(value, value.model_fields_set)] * 4
     assert through_json(Base(raw=b"\xff"), Base) == Base(raw=b"\xff")
@@ -559,7 +559,7 @@ def test_arguments_steps_children_events_and_results_arrive_the_same(tasks):
     assert json.dumps(run.info().args) == json.dumps([run.info().result])
 
 
-@pytest.mark.parametrize(("codec", "expected"), [("plain-json", ""), ("json", "secret"), ("pickle", "secret")])
+@pytest.mark.parametrize(("codec", "expected"), [("plain-json", ""), ("exact-json", "secret"), ("pickle", "secret")])
 @simulated
 def test_the_events_of_a_plain_workflow_store_no_excluded_field(tasks, codec, expected):
     import pydantic
@@ -729,7 +729,7 @@ with huton.sync.connect([sys.argv[2]], request_timeout=120) as node:
         for number, (kind, value) in enumerate(CASES):
             name, options = f"{codec}{number}", {"type": kind, "codec": codec}
             bucket = node.bucket(name, **options)
-            is_refused = version == "new" and (codec, kind) == ("msgpack", list[typing.Any])
+            is_refused = version == "new" and (value is owned or (codec, kind) == ("msgpack", list[typing.Any]))
             try:
                 bucket[version] = value
                 assert not is_refused

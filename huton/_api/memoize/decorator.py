@@ -19,6 +19,7 @@ from huton._api.codecs import Coder
 from huton._api.memoize.keys import CallKeys, Uncacheable
 from huton._api.memoize.methods import MemoizedMethod
 from huton._api.memoize.store import Computation, ResultStore
+from huton._api.values.classes import HiddenField
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
@@ -60,10 +61,9 @@ class Memoized(Protocol[P, R_co]):
       of their data.
 
     It does not matter whether an argument is passed by position, by keyword or as a default, unless the function has
-    another decorator below ``memoize``. Like ``==``, the key ignores the order of a dict and of keyword arguments; if
-    the result depends on it, pass ``list(mapping.items())``. The key covers an argument's exact type, and its
-    attributes that are not fields. If such an attribute has no stable key, the call runs uncached, and the function
-    issues one ``RuntimeWarning``.
+    another decorator below ``memoize``. The key covers the order of a dict and of ``**kwargs``, an argument's exact
+    type, and its attributes that are not fields. If such an attribute has no stable key, the call runs uncached, and
+    the function issues one ``RuntimeWarning``.
 
     Without *name*, the key also covers what sets the function apart from others of the same name:
 
@@ -80,7 +80,8 @@ class Memoized(Protocol[P, R_co]):
     The function runs in its caller's thread or task. That caller holds a lock, and keeps a second key that ends in
     ``:computing``. A stored result that no longer decodes is a miss. A computation can fail in these ways:
 
-    - The function raises an exception, or its result is too large. The waiting callers then run it concurrently.
+    - The function raises an exception, or its result is too large or has a hidden field that the codec refuses. The
+      call returns such a result uncached, and the waiting callers run the function concurrently.
     - The computation is cancelled or invalidated. One waiting caller in each process then computes. If other writes
       fill the bucket's whole size limit meanwhile, they evict the second key, which counts as an invalidation.
     - The caller loses its lease, or computes for more than 24 hours. It still returns its result.
@@ -111,8 +112,8 @@ class Memoized(Protocol[P, R_co]):
         """Delete the result for these arguments. A call that is computing it right now does not store its result.
 
         Invalidation can delete more than you name. It applies to all functions of the same name, and ignores details
-        such as an argument's subclass. If a method has another decorator above ``memoize``, this call may not receive
-        the instance, and then deletes all results of the method.
+        such as an argument's subclass or the order of a dict. If a method has another decorator above ``memoize``, this
+        call may not receive the instance, and then deletes all results of the method.
         """
         ...
 
@@ -121,9 +122,10 @@ class Memoized(Protocol[P, R_co]):
         ...
 
     def skipped_writes(self) -> int:
-        """Return how many results this process did not store, because they were too large or the store was full.
+        """Return how many results this process did not store. Those that were too large or met a full store count.
 
-        With ``fail_open``, the results that were computed during an outage count too.
+        So do those whose excluded, private or redacted fields the codec has refused, and with ``fail_open``, those that
+        were computed during an outage.
 
         Failed background writes are counted as well. The logger ``huton.memoize`` reports the first 100 skipped
         results, and then every 1,000th.
@@ -287,7 +289,9 @@ def _wrap_plain(function: Callable[..., object], results: _Results, runner: Bloc
                 data = runner.run(computation.begin)
                 if data is None:
                     data, result = results.round_trip(key, function(*args, **kwargs))
-                    if results.is_unchanged(identity):
+                    if isinstance(data, InvalidRequest):
+                        computation.refusal = data
+                    elif results.is_unchanged(identity):
                         if results.write_behind:
                             runner.finish_at_exit()
                             runner.run(partial(computation.save_behind, data, results.report))
@@ -328,7 +332,9 @@ def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, r
                 data = await runner.run(computation.begin)
                 if data is None:
                     data, result = results.round_trip(key, await function(*args, **kwargs))
-                    if results.is_unchanged(identity):
+                    if isinstance(data, InvalidRequest):
+                        computation.refusal = data
+                    elif results.is_unchanged(identity):
                         if results.write_behind:
                             runner.finish_at_exit()
                             await runner.run(partial(computation.save_behind, data, results.report))
@@ -391,9 +397,14 @@ class _Results:
             log.info("computing a result of %s again: %s", self.keys.name, error)
             return _MISS
 
-    def round_trip(self, key: bytes, result: object) -> tuple[bytes, object]:
-        """Return the encoded *result*, and the copy that a hit would return."""
-        data = self._encode(result)
+    def round_trip(self, key: bytes, result: object) -> tuple[bytes | InvalidRequest, object]:
+        """Return the encoded *result* and the copy that a hit would return, or else a refusal and *result* itself."""
+        try:
+            data = self._encode(result)
+        except InvalidRequest as error:
+            if not isinstance(error.__cause__, HiddenField):
+                raise
+            return error.with_traceback(None), result
         return data, data if self._coder is None else self._coder.decode(key, data)
 
     def report(self, refusal: Exception | None) -> None:

@@ -164,7 +164,7 @@ class Computation:
 
     Attributes:
         has_failed: set by the caller if the attempt raised an exception, as opposed to being cancelled.
-        refusal: why the result is not stored, if it is too large, the store is full or the cache is bypassed.
+        refusal: why the result is not stored, for example if it is too large or the cache is bypassed.
     """
 
     def __init__(self, store: ResultStore, key: bytes, caller: object, unreadable: bytes | None) -> None:

@@ -59,6 +59,10 @@ class UnknownClass(Unstorable):
     """This process lacks a class that a patch names."""
 
 
+class HiddenField(Unstorable):
+    """A codec would have to store an excluded, private or redacted field, which may hold a secret."""
+
+
 def is_record(kind: object) -> bool:
     """Return whether *kind* is a dataclass, an attrs class, a ``Struct``, a named tuple or a pydantic model."""
     return isinstance(kind, type) and layout_of(kind) is not None
@@ -367,8 +371,8 @@ class Classes:
     def _declared(self) -> list[type]:
         return list(filter(_is_named, self.mentioned()))
 
-    def mentioned(self) -> list[Any]:
-        """Return the types in the declaration, those of their fields, and their subclasses."""
+    def mentioned(self, *, subclasses: bool = True) -> list[Any]:
+        """Return the types in the declaration, those of their fields, and their *subclasses*."""
         found = [self._kind]
         seen: dict[int, Any] = {}
         for kind in found:
@@ -379,7 +383,8 @@ class Classes:
             if not isinstance(kind, type):  # An alias or a NewType.
                 found += [getattr(kind, name) for name in ("__value__", "__supertype__") if hasattr(kind, name)]
             elif (is_record(kind) or is_typeddict(kind)) and not _is_library_base(kind):
-                found += [_origin(kind), *field_types(kind).values(), *reversed(type.__subclasses__(kind))]
+                found += [_origin(kind), *field_types(kind).values()]
+                found += reversed(type.__subclasses__(kind)) if subclasses else ()
         return list(seen.values())
 
 

@@ -3,13 +3,15 @@
 A patch does not record the text that it was made for. So the reader encodes the patched value again, and compares that
 *expected* text with the *stored* one. A part that differs is read as if it had no patch.
 
-A patch names list items by position, and records neither their text nor their number. So the reader notices that items
-have moved only if a patched position is gone, or if a patched part of the text is now in another item.
+A patch names list items by position. If they have hidden fields, the patch ends with a *seal*, the number of the items
+and a checksum of their text, and the reader refuses a list in which one of them has changed. Without a seal, it notices
+that items have moved only if a patched position is gone, or if a patched part of the text is now in another item.
 """
 
 from __future__ import annotations
 
 import json
+import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -28,7 +30,7 @@ SEARCH_STEPS_MAX: Final = 2000
 ABSENT: Final[Any] = object()
 _TEXT_CLASSES: Final = tuple(TEXT_TYPES.values())
 _UNCLEAR_OWNER: Final = (
-    "the items of a list were added, removed or moved, so it is unclear which of them own its hidden fields: "
+    "the items of a list were changed, removed or moved, so it is unclear which of them own its hidden fields: "
     "undo the edit, or copy those fields from the patch into the JSON and remove the patch"
 )
 _encode: Final = msgspec.json.Encoder(
@@ -59,6 +61,39 @@ def apply_to_text(patch: Any, base: Any, data: bytes, kind: Any, decode: Callabl
     if (again := _encode(value)) != encoded:
         text = _without_noise(text, json.loads(again), stored.text)
     return _Merger(patcher).merge(value, Part(text, _attempt(decode, encoded)), stored)
+
+
+def seal(patch: Any, stored: Part, patcher: Patcher, *, has_redacted: bool, is_json: bool = True) -> Any:
+    """Return *patch* with a seal for each list with hidden fields. If any field is redacted, each list may have one."""
+
+    def change(patch: Any, part: Part) -> Any:
+        action, content, *_ = patch
+        is_list = isinstance(part.text, list) if action == "items" else action != "fields" and _has_list(part.text)
+        if not is_list or not (has_redacted or _hides_data(patch, part, patcher)):
+            return patch
+        count = len(part.text) if isinstance(part.text, list) else None
+        return [action, content, {"count": count, "crc32": _checksum(part.text) if is_json else None}]
+
+    return _rewrite(patch, stored, patcher, change)
+
+
+def check_seals(patch: Any, stored: Part, patcher: Patcher) -> None:
+    """Raise ``Unstorable`` if *patch* could give the hidden fields of a list item to another item."""
+
+    def check(patch: Any, part: Part) -> Any:
+        if patch[0] == "fields" or len(patch) < 3 or part.text is ABSENT or not (part.text and part.base):
+            return patch
+        text, checksum = part.text, patch[2]["crc32"]
+        sealed = text[: patch[2]["count"]] if isinstance(text, list) else text  # Items may have been appended.
+        if checksum is not None and checksum != _checksum(sealed):
+            raise Unstorable(_UNCLEAR_OWNER)
+        if patch[0] == "items" and isinstance(part.base, list | tuple):  # A validator can filter or sort the items.
+            texts = [_attempt(_text_of, each) for each in patcher.apply(patch, part.base)]
+            if len(texts) != len(text) or _has_moved(texts, text):
+                raise Unstorable("a validator has removed or moved list items that have hidden fields: remove it")
+        return patch
+
+    _rewrite(patch, stored, patcher, check)
 
 
 def agrees(value: Any, text: Any) -> bool:
@@ -276,6 +311,14 @@ def _rewrite(patch: Any, part: Part, patcher: Patcher, change: Callable[[Any, Pa
         by_key = dict(entries.values())
         content = [[key, inner(it, by_key.get(_attempt(patcher.apply, ["replace", key], None)))] for key, it in content]
     return [action, content, *rest]
+
+
+def _has_list(text: Any) -> bool:
+    return isinstance(text, list) or (isinstance(text, dict) and any(map(_has_list, text.values())))
+
+
+def _checksum(text: Any) -> int:
+    return zlib.crc32(json.dumps(text, sort_keys=True).encode())
 
 
 def _hides_data(patch: Any, part: Part, patcher: Patcher) -> bool:

@@ -5,15 +5,22 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, Literal
 
-from huton._api.values.classes import Unstorable, class_name
+from huton._api.values.classes import CLASSES_MAX, HiddenField, Unstorable
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
+from huton._api.values.edits import Part, seal
 from huton._api.values.patches import Patcher, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
-from huton._api.values.redaction import redact, warn_once
+from huton._api.values.redaction import find_declared, find_redacted, may_redact, redact, refusal
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
+from huton._util.system.loggers import get_logger
+
+log: Final = get_logger("huton.values")
+
+__all__ = ["HiddenField", "Mode", "check_type", "dump_exact", "dump_plain", "find_patch", "load_accepted", "warn_once"]
 
 Mode = Literal["typed", "json", "unchecked"]
 """The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
@@ -28,44 +35,65 @@ _to_text: Final = json.JSONEncoder(ensure_ascii=False).encode
 # Any, throughout this module: the application's values, type expressions and patches.
 
 
-def dump_exact(value: object, kind: Any, mode: Mode = "typed", warns: bool = True) -> tuple[Any, list[Any] | None]:
+def dump_exact(
+    value: object, kind: Any, mode: Mode = "typed", *, keeps_hidden: bool = False
+) -> tuple[Any, list[Any] | None]:
     """Return *value* as JSON types, and the mode and patch that ``load_exact`` needs with them, if any.
 
-    With the *mode* "json", the reader chooses the type. For *warns*, see ``warn_of_hidden_fields``.
+    With the *mode* "json", the reader chooses the type.
 
     Raises:
+        HiddenField: a hidden field would have to be stored, and the codec is not one that *keeps_hidden* fields.
         Unstorable: *value* is not a *kind*, or would not come back equal.
     """
     if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
         return value, None
-    patcher = Patcher(kind, is_lenient=mode == "json")
-    _check_json(dumped := _dump(value, patcher, mode))
-    if warns:
-        warn_of_hidden_fields(patcher, None if mode == "json" else "json")
-    return dumped
+    patcher = Patcher(kind, is_lenient=mode == "json", keeps_defaults=keeps_hidden)
+    stored, mode, patch, may_hide = _dump(value, patcher, mode)
+    _check_json((stored.text, [mode, patch]))
+    redacted = find_redacted(value, in_models=True) if may_hide else None
+    if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
+        if not keeps_hidden:
+            raise refusal(field, "json")
+        patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
+    return stored.text, None if mode == "typed" and patch is None else [mode, patch]
 
 
-def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Any, list[Any] | None]:
+def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Part, Mode, Any, bool]:
+    """Return the JSON with its base, the mode, the patch, and whether any of them may hold a hidden field."""
     kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
     if mode != "typed":
-        return data, [mode, patcher.checked_diff(value, data)]
+        return Part(data, data), mode, patcher.checked_diff(value, data), True
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return data, ["json", patcher.checked_diff(conform(value, kind), data)]
+        return Part(data, data), "json", patcher.checked_diff(conform(value, kind), data), True
     try:
-        patch = quick_diff(value, base)
-    except Exception:
-        patch = find_patch(value, base, patcher)
-    return data, None if patch is None else [mode, patch]
+        return Part(data, base), mode, quick_diff(value, base), may_redact(kind)
+    except Exception:  # Also if *kind* is not hashable.
+        return Part(data, base), mode, find_patch(value, base, patcher), True
 
 
-def dump_plain(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, list[Any] | None]:
-    """Like ``dump_exact``, but make no patch. The value comes back as its JSON decodes."""
-    _check_json(dumped := (to_json(redact(value)), None if mode == "typed" else [mode, None]))
+def dump_plain(
+    value: object, kind: Any, mode: Mode = "typed", *, keeps_hidden: bool = False
+) -> tuple[Any, list[Any] | None]:
+    """Like ``dump_exact``, but make no patch, and keep only the hidden fields that cannot be redacted."""
+    data = to_json(redact(value, None if keeps_hidden else "json"))
+    _check_json(dumped := (data, None if mode == "typed" else [mode, None]))
     load_exact(*dumped, kind)
     return dumped
+
+
+def check_type(kind: Any, *, is_plain: bool) -> None:
+    """Raise ``HiddenField`` if the default or the plain codec would refuse the hidden fields of the type *kind*."""
+    if (field := find_declared(kind, is_plain=is_plain)) is not None:
+        raise refusal(field, "json", is_plain=is_plain)
+
+
+@lru_cache(CLASSES_MAX)
+def warn_once(message: str) -> None:
+    log.warning("%s", message)
 
 
 def load_accepted(data: Any, exact: list[Any] | None, kind: Any, sent_at: float | None = None) -> Any:
@@ -114,17 +142,6 @@ def find_patch(value: object, base: object, patcher: Patcher) -> Any:
                 return None
         raise
     return patcher.checked_diff(conformed, base)
-
-
-def warn_of_hidden_fields(patcher: Patcher, format_name: str | None) -> None:
-    """Log each excluded or private field that *patcher* stores, once. An event has no codec, and no *format_name*."""
-    for kind, name in patcher.hidden_fields:
-        field = f"{class_name(kind).replace(':', '.')}.{name}"
-        advice = f'pass codec="plain-{format_name}" to omit it, or codec="exact-{format_name}" to keep it'
-        warn_once(
-            f"storing the excluded or private field {field}, which reaches the disk and the backups: "
-            + (advice if format_name else "send a dict to omit it")
-        )
 
 
 def _check_json(parts: tuple[Any, Any]) -> None:

@@ -8,8 +8,9 @@ encoding decodes to, the *base*, into the original. Patches are JSON:
     ["prefer", FORM]                            replaces the base, unless the reader lacks a class
     ["replace", FORM]                           replaces the base
 
-GIVEN is optional, and lists the fields of a model that were set. A *form* describes a value without the help of an
-annotation. It is a JSON scalar, or a list that begins with a tag; see ``Patcher._value``.
+GIVEN is optional, and lists the fields of a model that were set. Any other patch may end with a *seal*; see ``edits``.
+A *form* describes a value without the help of an annotation. It is a JSON scalar, or a list that begins with a tag; see
+``Patcher._value``.
 """
 
 from __future__ import annotations
@@ -156,13 +157,13 @@ def essential(patch: Any) -> Any:
     """Return *patch* without the parts that ``==`` overlooks, such as a time zone. Return None if nothing is left."""
     if patch is None or patch[0] == "prefer":
         return None
-    action, content, *_ = patch
+    action, content, *rest = patch
     if action == "replace":
         return patch
     pairs = [[label, essential(each)] for label, each in (content.items() if action == "fields" else content)]
     if not (pairs := [pair for pair in pairs if pair[1] is not None]):
         return None
-    return [action, dict(pairs) if action == "fields" else pairs]
+    return [action, dict(pairs)] if action == "fields" else [action, pairs, *rest]
 
 
 def at(step: str, label: object, function: Callable[..., Any], *args: object) -> Any:
@@ -199,6 +200,7 @@ class Patcher:
         unknown_class: what a reader does if it lacks a class. It keeps the "base", keeps only a base that is JSON
             "data" and so has lost no field, keeps the base only where the patch says "prefer", or can "refuse".
         is_editable: whether someone may have edited the text of the base; see ``Layout.set_given``.
+        keeps_defaults: whether the form of a record holds the hidden fields that the reader would restore by itself.
 
     Attributes:
         hidden_fields: the classes and names of the excluded and private fields that ``diff`` has put into a patch.
@@ -211,13 +213,15 @@ class Patcher:
         is_lenient: bool = False,
         unknown_class: Literal["base", "data", "prefer", "refuse"] = "prefer",
         is_editable: bool = False,
+        keeps_defaults: bool = True,
     ) -> None:
         self.kind: Final = kind
         self.classes: Final = Classes(kind)
-        self.hidden_fields: Final[dict[tuple[type, str], None]] = {}
+        self.hidden_fields: Final[list[tuple[type, str]]] = []
         self.has_missed_item = False
         self._is_editable: Final = is_editable
         self._is_lenient: Final = is_lenient
+        self._keeps_defaults: Final = keeps_defaults
         self._unknown_class: Final = unknown_class
         self._enclosing: Final[set[int]] = set()  # The ids of the records around the current part.
         self._is_in_hidden_field = False
@@ -235,9 +239,15 @@ class Patcher:
 
     def diff(self, value: Any, base: Any) -> Any:
         """Return the patch that turns *base* into *value*, or None if they are the same. Raises ``Unstorable``."""
-        kind = type(value)
-        if value is base or (kind is type(base) and kind in _SIMPLE and value == base):
+        if value is base or (type(value) is type(base) and type(value) in _SIMPLE and value == base):
             return None
+        count = len(self.hidden_fields)
+        if (patch := self._diff(value, base)) is None:
+            del self.hidden_fields[count:]  # Their forms were only compared.
+        return patch
+
+    def _diff(self, value: Any, base: Any) -> Any:
+        kind = type(value)
         if (layout := layout_of(kind)) is not None:
             if is_same_class(kind, type(base)):
                 return self._within(value, self._diff_fields, layout, base)
@@ -261,12 +271,12 @@ class Patcher:
             case ["fields", patches] if layout := layout_of(type(base)):
                 for name, each in patches.items():
                     at(".{}", name, self.refuse_loss, each, layout.fields(base).get(name), problem)
-            case ["items", pairs]:
+            case ["items", pairs, *_]:
                 for form, each in pairs:
                     at("[{!r:.50}]", key := self._value(form), self.refuse_loss, each, base[key], problem)
             case ["replace", ["datetime", text, str(), _]] if base == datetime.fromisoformat(text):
                 pass  # The same instant. For ``==``, a time in a repeated hour differs from all times in other zones.
-            case ["replace", _]:
+            case ["replace", *_]:
                 raise Unstorable(problem)
 
     def _within(self, record: Any, function: Callable[..., Any], *args: object) -> Any:
@@ -301,7 +311,7 @@ class Patcher:
             elif patch is not None:
                 patches[name] = patch
                 if name not in layout.visible or (name in (given or ()) and not layout.was_encoded(base, name)):
-                    self.hidden_fields[layout.kind, name] = None
+                    self.hidden_fields.append((layout.kind, name))
         if given != layout.given(base):
             return ["fields", patches, sorted(given)]
         return ["fields", patches] if patches else None
@@ -382,11 +392,25 @@ class Patcher:
             tag, name = "record", self._name(layout.kind)
         fields, given = layout.fields(record) | layout.derived(record), layout.given(record)
         forms = {key: self._field(key, key in layout.visible, self._form, value) for key, value in fields.items()}
-        for key in layout.names:
-            if key not in layout.visible and forms.get(key, _OMITTED) is not _OMITTED:
-                self.hidden_fields[layout.kind, key] = None
+        hidden = [key for key in layout.names if key not in layout.visible and forms.get(key, _OMITTED) is not _OMITTED]
+        defaults = self._default_forms(record, layout) if hidden and not self._keeps_defaults else {}
+        for key in hidden:
+            if forms[key] == defaults.get(key, _OMITTED):
+                del forms[key]
+            else:
+                self.hidden_fields.append((layout.kind, key))
         form = [tag, name, {key: each for key, each in forms.items() if each is not _OMITTED}]
         return form if given is None else [*form, sorted(key for key in given if forms.get(key) is not _OMITTED)]
+
+    def _default_forms(self, record: Any, layout: Layout) -> dict[str, Any]:
+        """Return the forms of the hidden fields that a reader would get from the visible fields of *record*."""
+        runs_hooks = not self._is_lenient and self.classes.is_declared(layout.kind)
+        visible = {name: value for name, value in layout.fields(record).items() if name in layout.visible}
+        try:
+            fields = layout.fields(layout.build(copy.deepcopy(visible) if runs_hooks else visible, None, runs_hooks))
+        except Exception:  # A hook needs a hidden field.
+            return {}
+        return {name: self._field(name, False, self._form, it) for name, it in fields.items() if name not in visible}
 
     def _name(self, kind: type) -> str:
         name, self._names_a_class = class_name(kind), True

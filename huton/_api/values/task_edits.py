@@ -16,7 +16,17 @@ import attrs
 
 from huton._api.values.classes import Classes, Layout, field_types, layout_of
 from huton._api.values.declared_types import conform, from_json, to_json
-from huton._api.values.edits import ABSENT, Part, agrees, entries_of, fields_of, items_of, moved_items, realign
+from huton._api.values.edits import (
+    ABSENT,
+    Part,
+    agrees,
+    check_seals,
+    entries_of,
+    fields_of,
+    items_of,
+    moved_items,
+    realign,
+)
 from huton._api.values.patches import TEXT_TYPES, Patcher, at, from_text
 from huton._api.values.pydantic_models import is_model
 
@@ -25,6 +35,8 @@ from huton._api.values.pydantic_models import is_model
 
 def apply_to_task_value(patch: Any, base: Any, text: Any, patcher: Patcher) -> Any:
     """Apply *patch* to *base*, which the JSON types *text* decode to, and keep the edits of *text*."""
+    if "crc32" in repr(patch):
+        check_seals(patch, Part(text, base), patcher)
     value = patcher.apply(patch, base)
     if patch is None or (not patcher.has_missed_item and agrees(value, text)):
         return value

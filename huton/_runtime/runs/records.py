@@ -116,6 +116,7 @@ OPTIONAL_FIELDS: Final = (
     "is_wait_endless",
     "duration",
     "waiting_for",
+    "guarded",
 )
 """These are stored only if they are not None."""
 
@@ -395,6 +396,8 @@ class State(_Record):
         on_failure: the tasks to enqueue if the run fails.
         parent: the id of the run that started this one, and the name of the step that did.
         exact: the patch of ``return_value``; see ``Exact``.
+        guarded: whether the run's codec may refuse hidden fields. Version 0.8.0 stores them, and drops this field when
+            it saves a state, so a run that it has enqueued or worked on finishes as it began.
     """
 
     status: Literal["READY", "RUNNING", "SLEEPING", "WAITING", "SUCCESSFUL", "FAILED", "CANCELLED"]
@@ -433,6 +436,7 @@ class State(_Record):
     on_failure: list[str] | None = None
     gate: list[Any] | None = None
     limit: list[Any] | None = None
+    guarded: bool | None = None
 
     @property
     def is_held(self) -> bool:

@@ -76,6 +76,11 @@ class Activity(ContextDecorator):
             report_error(error)
 
 
+def is_guarded() -> bool:
+    """Return False only within a run that is not ``State.guarded``."""
+    return (attempt := current_attempt.get()) is None or attempt.is_guarded
+
+
 def report_error(error: BaseException) -> None:
     """Tell the simulation, if any, that the running step or task has raised *error*."""
     if (attempt := current_attempt.get()) is not None:
@@ -91,6 +96,7 @@ class Attempt:
         tries_left: how many tries the run has after this one.
         run: what the function knows of its run; None in Django.
         is_strict: see the option ``strict``.
+        is_guarded: see ``State.guarded``. The runs that this one enqueues inherit it.
         is_over: whether the function must do nothing more.
         is_lost: whether the run was cancelled, or the lease has ended.
         is_timed_out: whether the function has exceeded its time limit.
@@ -135,6 +141,7 @@ class Attempt:
     retry_if: RetryIf | None = None
     limiter: Limiter | None = None
     is_strict: bool = False
+    is_guarded: bool = True
     is_over: bool = False
     is_lost: bool = False
     is_timed_out: bool = False

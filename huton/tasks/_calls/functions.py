@@ -20,7 +20,7 @@ import trio
 import huton
 from huton._util.system.annotations import resolve, signature_of
 from huton.tasks._calls.runtimes import current_runtime
-from huton.tasks._calls.values import dump, is_decorated, load
+from huton.tasks._calls.values import check_result_type, dump, is_decorated, load
 
 NO_LOOP_MESSAGES: Final = ("no running event loop", "no current event loop", "must be called from async context")
 """How asyncio and trio refuse a call from a thread without an event loop."""
@@ -42,6 +42,7 @@ class Parameters:
         self._name: Final = name
         self._codec: Final = codec
         self._types: Final = types  # The annotations that have been evaluated.
+        self._is_result_checked = False
         self._inner = signature_of(function)
         self._outer: inspect.Signature | None = None
         if is_decorated(function):
@@ -64,14 +65,21 @@ class Parameters:
     def result_type(self) -> Any:
         return self._type("return", self._inner.return_annotation)
 
-    def dump(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Arguments:
+    def dump(self, args: Sequence[Any], kwargs: Mapping[str, Any], is_guarded: bool = True) -> _Arguments:
         """Return the arguments as they are stored. Raises ``InvalidRequest``."""
+        convert = dump if is_guarded else partial(dump, is_guarded=False)
         try:
-            return self._convert(dump, self._inner, args, kwargs)
+            return self._convert(convert, self._inner, args, kwargs)
         except huton.InvalidRequest:
             if self._outer is None or not self._may_differ(self._outer, args, kwargs):
                 raise
-            return self._convert(partial(dump, mode="unchecked"), self._outer, args, kwargs)
+            return self._convert(partial(convert, mode="unchecked"), self._outer, args, kwargs)
+
+    def check_result_type(self) -> None:
+        """Raise ``InvalidRequest`` if the codec refuses the declared type of the result."""
+        if not self._is_result_checked:
+            check_result_type(self._function, f"the result of {self._name}", self.result_type, self._codec)
+            self._is_result_checked = True
 
     def load(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Arguments:
         """Reverse ``dump``."""

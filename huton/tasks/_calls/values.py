@@ -6,37 +6,65 @@ import base64
 import pickle
 from collections.abc import Callable
 from functools import partial
+from types import NoneType
 from typing import Any
 
 import huton
-from huton._api.values.exact import Mode, dump_exact, dump_plain, load_accepted
+from huton._api.values.exact import HiddenField, Mode, check_type, dump_exact, dump_plain, load_accepted, warn_once
 from huton._runtime.runs.records import Exact
 
 # Any, throughout this module: the application's values, and type expressions.
 
 
-def dump(subject: str, value: object, kind: Any, codec: str = "json", mode: Mode = "typed") -> Any:
-    """Return *value* as JSON types or as an ``Exact``. Raises ``InvalidRequest`` unless ``load`` would restore it."""
+def dump(
+    subject: str, value: object, kind: Any, codec: str = "json", mode: Mode = "typed", *, is_guarded: bool = True
+) -> Any:
+    """Return *value* as JSON types or as an ``Exact``. Raises ``InvalidRequest`` unless ``load`` would restore it.
+
+    If the run *is_guarded*, that error also reports a hidden field; see ``refuses_hidden_field``.
+    """
     try:
         if codec == "pickle":
             return base64.b64encode(pickle.dumps(value, protocol=5)).decode()
-        if codec == "plain-json":
-            return Exact.join(*dump_plain(value, kind, mode))
-        return Exact.join(*dump_exact(value, kind, mode, warns=codec == "json"))
+        convert = dump_plain if codec == "plain-json" else dump_exact
+        try:
+            return Exact.join(*convert(value, kind, mode, keeps_hidden=codec == "exact-json"))
+        except HiddenField as error:
+            if is_guarded:
+                raise
+            warn_once(f"storing {subject} in full for a run of an earlier version, but new runs will fail: {error}")
+            return Exact.join(*convert(value, kind, mode, keeps_hidden=True))
     except RecursionError:
         raise huton.InvalidRequest(f"cannot store {subject}: it contains itself, or is nested too deeply") from None
     except Exception as error:
-        raise huton.InvalidRequest(f"cannot store {subject}: {error}") from None
+        cause = error.with_traceback(None) if isinstance(error, HiddenField) else None
+        raise huton.InvalidRequest(f"cannot store {subject}: {error}") from cause
 
 
-def dump_result(function: object, subject: str, value: object, kind: Any, codec: str) -> Any:
+def refuses_hidden_field(error: Exception) -> bool:
+    """Return whether ``dump`` has raised *error* only because the value has a hidden field."""
+    return isinstance(error.__cause__, HiddenField)
+
+
+def check_result_type(function: object, subject: str, kind: Any, codec: str) -> None:
+    """Raise ``InvalidRequest`` if ``dump_result`` would refuse the hidden fields of a *kind*."""
+    if codec in ("json", "plain-json") and kind not in (Any, None, NoneType, int, str) and not is_decorated(function):
+        try:
+            check_type(kind, is_plain=codec == "plain-json")
+        except HiddenField as error:
+            raise huton.InvalidRequest(f"cannot store {subject}: {error}") from None
+
+
+def dump_result(
+    function: object, subject: str, value: object, kind: Any, codec: str, *, is_guarded: bool = True
+) -> Any:
     """Like ``dump``, for a result of *function*. A decorator may return another type than the annotation says."""
     try:
-        return dump(subject, value, kind, codec)
-    except huton.InvalidRequest:
-        if not is_decorated(function):
+        return dump(subject, value, kind, codec, is_guarded=is_guarded)
+    except huton.InvalidRequest as error:
+        if refuses_hidden_field(error) or not is_decorated(function):
             raise
-        return dump(subject, value, kind, codec, "unchecked")
+        return dump(subject, value, kind, codec, "unchecked", is_guarded=is_guarded)
 
 
 def load(subject: str, data: Any, kind: Any, codec: str = "json", *, sent_at: float | None = None) -> Any:

@@ -31,6 +31,7 @@ from huton._runtime.runs.records import (
     Step,
     StepKind,
     describe_error,
+    evolve,
     is_timeout,
     keys_of,
     step_key,
@@ -44,7 +45,7 @@ from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
 from huton.tasks._calls.unwinding import Suspended, unwind
-from huton.tasks._calls.values import dump_result, load, loader
+from huton.tasks._calls.values import check_result_type, dump_result, load, loader, refuses_hidden_field
 from huton.tasks._workflows.blocks import (
     Block,
     Blocks,
@@ -376,6 +377,8 @@ class BaseContext:
         name: str,
         produce: Callable[[RunStore], object],
         may_speculate: bool = True,
+        *,
+        error: list[str] | None = None,
     ) -> Step:
         """Save the result of *produce* together with its writes, unless an unconfirmed commit has done so."""
         attempt, branches = self._attempt, self._branches_for(runtime)
@@ -385,7 +388,7 @@ class BaseContext:
             state = attempt.own(stored)
             if step is None:
                 step = _new_step(kind, name, store.now, produce(store), order, duration=self._duration(kind, name))
-                store.save_step(self.id, step)
+                store.save_step(self.id, step := evolve(step, error=error) if error else step)
                 if attempt.tries_left < state.tries - 1 and not state.has_progressed and self._is_progress(name):
                     store.save(self.id, state, attrs.evolve(state, has_progressed=True))
             return step
@@ -401,13 +404,17 @@ class BaseContext:
         saved = [each for kind, each in self._history.records if kind == "step"]
         return name in self._used and self._used.issuperset(saved)
 
-    async def _save_result(self, runtime: Runtime, name: str, data: object) -> Step:
-        """Save what the function of a step has returned, even after the try's time limit or a cancellation."""
+    async def _save_result(self, runtime: Runtime, name: str, data: object, error: list[str] | None = None) -> Step:
+        """Save what the function of a step has returned, even after the try's time limit or a cancellation.
+
+        With an *error*, save the rejection of that result.
+        """
         attempt = self._attempt
+        kind: StepKind = "rejected" if error else "step"
         try:
-            return await self._save(runtime, "step", name, lambda _: data)
+            return await self._save(runtime, kind, name, lambda _: data, error=error)
         except Suspended:
-            late, fence = _new_step("step", name, time.time(), data), attempt.token.fence
+            late, fence = evolve(_new_step(kind, name, time.time(), data), error=error), attempt.token.fence
             with suppress(huton.RequestError):
                 await attempt.connection.transact(runtime, lambda it: it.save_late_step(self.id, late, fence))
             raise
@@ -416,7 +423,15 @@ class BaseContext:
         if inspect.iscoroutine(value):
             value.close()  # Avoids the "never awaited" warning.
             raise huton.InvalidRequest(f"the step {name!r} needs a plain function, not an async one")
-        return dump_result(function, f"the result of the step {name!r}", value, kind, self._codec)
+        subject = f"the result of the step {name!r}"
+        return dump_result(function, subject, value, kind, self._codec, is_guarded=self._attempt.is_guarded)
+
+    def _check_result_type(self, name: str, function: object, kind: Any) -> None:
+        try:
+            if self._attempt.is_guarded:
+                check_result_type(function, f"the result of the step {name!r}", kind, self._codec)
+        except huton.InvalidRequest as error:
+            raise self._final(error) from None
 
     def _load(self, step: Step, kind: Any) -> Any:
         if step.error is not None:
@@ -455,6 +470,8 @@ class BaseContext:
             try:
                 return await self._save_result(runtime, name, self._dump(name, function, value, kind))
             except huton.InvalidRequest as error:
+                if refuses_hidden_field(error):  # The function has had its effect, so no later try may call it again.
+                    await self._save_result(runtime, name, describe_rejection(error), describe_error(error))
                 raise self._final(error) from None
 
         def call() -> Any:
@@ -469,6 +486,7 @@ class BaseContext:
 
         async def operation() -> Step:
             nonlocal is_awaiting
+            self._check_result_type(name, function, kind)
             try:
                 is_inline = runtime is BLOCKING or inspect.iscoroutinefunction(function)
                 value = call() if is_inline else await runtime.offload(call)
@@ -518,10 +536,12 @@ class BaseContext:
             return data
 
         async def operation() -> Step:
+            self._check_result_type(name, function, kind)
             try:
                 return await self._save(runtime, "transact", name, produce, may_speculate=False)
             except Exception as error:
-                raise _step_failed(name, error) from error
+                failure = _step_failed(name, error)
+                raise (self._final(failure) if refuses_hidden_field(error) else failure) from error
 
         with self._path.calling("transact", name):
             return self._load(await self._once(runtime, "transact", name, operation), kind)
@@ -651,6 +671,7 @@ class BaseContext:
             return self.key(name)
 
         async def operation() -> Step:
+            task._check_result_type()
             call = task._with_headers(task._to_call(args, kwargs))
             return await self._save(runtime, "start", name, partial(create, call))
 

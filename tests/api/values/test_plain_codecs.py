@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from pydantic import Field, PlainSerializer
 from typing_extensions import TypedDict
 
+from huton import InvalidRequest
 from huton._api.codecs import make_coder
 from huton._api.values.exact import dump_plain
-from huton._api.values.redaction import _rules_of, warn_once
 
 SECRET = "hunter2"
 Masked = Annotated[str, PlainSerializer(lambda _: "***", when_used="json")]
@@ -112,6 +112,18 @@ class Foreign:
     team: Team
 
 
+@dataclasses.dataclass
+class ForeignWithPin(Foreign):
+    """Has an option of pydantic nevertheless."""
+
+    pin: Annotated[str, Field(exclude=True)] = SECRET
+
+
+def test_a_class_that_only_msgspec_supports_is_stored():
+    value = holder(Any)(Foreign(Team({})))
+    assert make_coder("plain-json", type(value)).encode(value) == msgspec.json.encode(value)
+
+
 def test_a_deep_value_is_stored():
     value = {}
     for _ in range(500):
@@ -131,16 +143,14 @@ def test_a_deep_value_is_stored():
         holder(Annotated[int, Field(exclude=True)])(1),
         holder(Annotated[int, Field(exclude=True, default=None)])(1),
         holder(Annotated[int, Field(exclude=True, default_factory=lambda: 1234)])(1),
-        holder(Any)(Foreign(Team({}))),
+        holder(Any)(ForeignWithPin(Team({}))),
         Summarized("a", "b"),
     ],
 )
-def test_a_value_without_a_safe_replacement_is_stored_as_released_with_one_warning(format, value, caplog):
-    warn_once.cache_clear()
-    _rules_of.cache_clear()
-    coder = make_coder(f"plain-{format}", type(value))
-    assert coder.encode(value) == coder.encode(value) == getattr(msgspec, format).encode(value)
-    assert caplog.text.count("in full, because") == 1
+def test_a_value_without_a_safe_replacement_is_refused(format, value):
+    for codec in (format, f"plain-{format}"):
+        with pytest.raises(InvalidRequest, match=f"exact-{format}"):
+            make_coder(codec, type(value)).encode(value)
 
 
 class Options(TypedDict):
@@ -150,19 +160,6 @@ class Options(TypedDict):
     token: NotRequired[Annotated[str, Field(exclude=True)]]
 
 
-@pydantic.dataclasses.dataclass
-class Account:
-    """Has excluded data beside a model serializer."""
-
-    name: str
-    password: str | None = Field(default=None, exclude=True, alias="pw")
-
-    @pydantic.model_serializer
-    def text(self) -> str:
-        return self.name
-
-
-def test_excluded_data_is_removed_beside_a_serializer_that_formats():
-    assert make_coder("plain-json", Account).encode(Account("a", pw=SECRET)) == b'{"name":"a","password":null}'
-    value = holder(Options)({"ratio": 0.25, "token": SECRET})
-    assert make_coder("plain-json", type(value)).encode(value) == b'{"field":{"ratio":0.25}}'
+def test_excluded_data_is_removed_beside_a_serializer_that_loses_nothing():
+    value = holder(Options)({"ratio": 0.5, "token": SECRET})
+    assert make_coder("plain-json", type(value)).encode(value) == b'{"field":{"ratio":0.5}}'

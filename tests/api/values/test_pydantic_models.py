@@ -79,7 +79,7 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
     sites[-1]._owner = "ada"
     with huton.sync.open(tmp_path, shared=False) as node:
 
-        @node.bucket("cache", type=Site).memoize(ttl=600)
+        @node.bucket("cache", type=Site, codec="exact-json").memoize(ttl=600)
         def copy(site):
             calls.append(site)
             return site

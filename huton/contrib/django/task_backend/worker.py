@@ -169,7 +169,7 @@ class BackendTasks(Application):
         in_loop = sync_to_async(function, thread_sensitive=False, executor=AttemptExecutor())
         return Function(in_loop, is_async=True, own_loop=call.path in self._options.own_loop)
 
-    def dump_result(self, call: Call, value: object) -> Any:  # all results are JSON
+    def dump_result(self, attempt: Attempt, call: Call, value: object) -> Any:  # all results are JSON
         return normalize_json(value)
 
     def may_retry(self, error: BaseException) -> bool:

@@ -1,0 +1,265 @@
+"""A codec stores an excluded, private or redacted field only on request, and refuses no value that has none."""
+
+import dataclasses
+import json
+import threading
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Annotated, Any, NotRequired
+
+import attrs
+import msgspec
+import pydantic
+import pydantic.dataclasses
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field, PlainSerializer, PrivateAttr
+from typing_extensions import TypedDict
+
+from huton import InvalidRequest
+from huton._api.codecs import make_coder
+from huton._api.values.redaction import find_declared
+from huton._util.stored_patches import appended_patch
+from huton.tasks._calls.values import dump, load
+
+SECRET = "hunter2"
+Ending = Annotated[str, PlainSerializer(lambda text: text[-2:])]
+
+
+def declare(name, style="model", secret=(str, ""), **body):
+    """Return a class with the fields ``name`` and ``secret``, which readers can import."""
+    body |= {"__annotations__": {"name": str, "secret": secret[0]}, "secret": secret[1], "__module__": __name__}
+    kind = type(name, (BaseModel,) if style == "model" else (), body)
+    decorate = {"pydantic": pydantic.dataclasses.dataclass, "dataclass": dataclasses.dataclass}.get(style)
+    globals()[name] = kind = decorate(kind) if decorate else kind
+    return kind
+
+
+class Private(BaseModel):
+    """Has a private attribute."""
+
+    name: str
+    _secret: str = ""
+
+    def __init__(self, secret="", **fields):
+        super().__init__(**fields)
+        self._secret = secret
+
+
+@attrs.define
+class PrivateAttrs:
+    """msgspec omits an attribute with an underscore."""
+
+    name: str
+    _secret: str = ""
+
+
+class Options(TypedDict):
+    """Has an excluded key."""
+
+    token: NotRequired[Annotated[str, Field(exclude=True)]]
+
+
+Standard = declare("Standard", "dataclass", (Annotated[str, Field(exclude=True)], ""))
+EXCLUDED = (str, Field("", exclude=True))
+SUMMARY = pydantic.model_serializer(lambda self: {"name": self.name})
+HIDING = [
+    declare("Excluded", secret=EXCLUDED),
+    declare("ExcludedIf", secret=(str, Field("", exclude_if=bool))),
+    declare("Redacted", secret=(Ending, "")),
+    declare("Summarized", summary=SUMMARY),
+    declare("ExcludedData", "pydantic", EXCLUDED),
+    declare("MaskedData", "pydantic", (Annotated[str, PlainSerializer(lambda it: "*" * len(it))], "")),
+    declare("RedactedData", "pydantic", (Ending, "")),
+    Private,
+    PrivateAttrs,
+]
+Undecorated = type("Undecorated", (HIDING[4],), {"__module__": __name__})
+VALUES = [
+    Undecorated(name="ada", secret=SECRET),
+    *(kind(name="ada", secret=SECRET) for kind in HIDING),
+    declare("WithKey", secret=(Options, {}))(name="ada", secret={"token": SECRET}),
+    declare("WithStandard", secret=(Standard | None, None))(name="ada", secret=Standard("ada", SECRET)),
+    declare("WithList", secret=(list[Ending], []))(name="ada", secret=[SECRET]),
+]
+PLACES = [
+    lambda kind, it: (kind, it),
+    lambda kind, it: (list[kind], [it, it]),
+    lambda kind, it: (dict[str, tuple[kind | None, int]], {"a": (it, 1)}),
+    lambda _, it: (dict[str, Any], {"a": it}),
+    lambda _, it: (dict[str, Any], {"a": (it,)}),
+]
+ROUTES = ["json", "msgpack", "task", "untyped task", "event"]
+
+
+def through(route, prefix, kind, value):
+    """Return all that is stored for *value*, as text, and what a reader gets."""
+    if route in ("json", "msgpack"):
+        data = (coder := make_coder(prefix + route, kind)).encode(value)
+        return repr([data, appended_patch(data)]), coder.decode(b"key", data)
+    kind = Any if route == "untyped task" else kind
+    is_event = route == "event" and prefix != "plain-"
+    stored = dump("it", value, type(value) if is_event else kind, prefix + "json", "json" if is_event else "typed")
+    return repr(stored), load("it", stored, kind)
+
+
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize("hiding", VALUES, ids=lambda it: type(it).__name__)
+def test_only_an_exact_codec_stores_a_secret(hiding, route):
+    for kind, value in (place(type(hiding), hiding) for place in PLACES):
+        with pytest.raises(InvalidRequest, match=r'codec="plain-\w+" to omit it, or codec="exact-') as raised:
+            through(route, "", kind, value)
+        assert SECRET not in str(raised.value)
+        assert through(route, "exact-", kind, value)[1] == value
+        if type(hiding).__name__ == "RedactedData":
+            with pytest.raises(InvalidRequest, match=r"cannot omit or redact the field RedactedData\.secret"):
+                through(route, "plain-", kind, value)
+        else:
+            assert SECRET not in through(route, "plain-", kind, value)[0]
+
+
+def test_a_dataclass_keeps_its_secret_from_collections_and_from_msgpack_without_a_type():
+    value = HIDING[4](name="ada", secret=SECRET)
+    for coder in (make_coder(None, type(value)), make_coder("msgpack")):
+        for encode in (coder.encode_element, coder.element_encodings, coder.encode_member, coder.encode_new_member):
+            with pytest.raises(InvalidRequest, match="may hold a secret"):
+                encode(value)
+
+
+def test_the_default_codec_finds_an_element_that_it_used_to_store():
+    value = VALUES[1]
+    assert make_coder("exact-json", type(value)).encode_element(value) in make_coder(
+        None, type(value)
+    ).element_encodings(value)
+
+
+class Client(BaseModel):
+    """Has hidden fields that no patch holds."""
+
+    token: pydantic.SecretStr | None = Field(None, exclude=True)
+    _lock: Any = PrivateAttr(default_factory=threading.Lock)
+
+
+class Slugged(BaseModel):
+    """Derives its private attribute."""
+
+    name: str
+    _slug: str = ""
+
+    def model_post_init(self, _context):
+        self._slug = self.name.lower()
+
+
+class Struct(msgspec.Struct):
+    """msgspec writes a field with an underscore."""
+
+    _id: int
+    extra: Any = None
+
+
+NOW = datetime(2030, 1, 2, 3, 4, 5, 678, tzinfo=UTC)
+ORDINARY = [
+    *(kind(name="ada") for kind in HIDING),
+    Struct(1, (2,)),
+    declare("Plain", "dataclass", (Any, None))("ada", {NOW}),
+    declare("Loose", secret=(Any, None), tag=pydantic.model_serializer(mode="wrap")(lambda self, h: h(self)))(
+        name="ada", secret=(1, NOW)
+    ),
+    *(
+        declare(f"Formatted{style}{number}", style, (Annotated[type(it), PlainSerializer(write)], it))(
+            name="ada", secret=it
+        )
+        for style in ("model", "pydantic")
+        for number, (it, write) in enumerate(
+            [
+                (NOW, lambda it: it.timestamp()),
+                (NOW, lambda it: it.strftime("%Y-%m-%d %H:%M:%S")),
+                (Decimal("1.10"), lambda it: float(it)),
+                (0.1 + 0.2, lambda it: round(it, 2)),
+                (frozenset("ab"), lambda it: sorted(it)),
+            ]
+        )
+    ),
+]
+
+
+@pytest.mark.parametrize("value", ORDINARY, ids=lambda it: type(it).__name__)
+def test_a_value_without_hidden_data_arrives_equal(value):
+    for route in ROUTES:
+        for kind, each in (place(type(value), value) for place in PLACES):
+            assert through(route, "", kind, each)[1] == each
+            through(route, "plain-", kind, each)
+
+
+@pytest.mark.parametrize("route", ["json", "msgpack", "task"])
+def test_a_hidden_field_that_need_not_be_stored_is_no_reason_to_refuse(route):
+    child = type("Child", (Slugged,), {"__module__": __name__})(name="Ada")
+
+    assert through(route, "", Client, Client(token=SECRET))[1].token is None
+    assert through(route, "", list[Slugged], [Slugged(name="Ada"), child])[1] == [Slugged(name="Ada"), child]
+
+
+def test_a_type_is_refused_only_for_a_field_that_can_hold_data():
+    base = declare("Base")
+    type("Derived", (base,), {"__annotations__": {"_secret": str}})
+
+    for kind in (HIDING[0], HIDING[4], Private, PrivateAttrs):
+        assert find_declared(dict[str, list[kind | None]], is_plain=False)[0] is kind
+        assert find_declared(kind, is_plain=True) is None
+    assert find_declared(tuple[Client, Slugged, Struct, base, HIDING[2]], is_plain=False) is None
+    assert find_declared(declare("Required", "pydantic", (str, Field(exclude=True))), is_plain=True)[1] == "secret"
+
+
+# ---------------------------------------------------------------------- the items of lists
+
+
+@pytest.mark.slow
+@settings(max_examples=150)
+@given(
+    st.sampled_from(HIDING[:4] + HIDING[7:]),
+    st.sampled_from([(list, True), (tuple, True), (list, False), (tuple, False)]),
+    st.booleans(),
+    st.integers(1, 3),
+    st.lists(st.integers(0, 4), max_size=4),
+)
+def test_no_edit_gives_an_item_the_secret_of_another(kind, shape, is_task, count, order):
+    """The items of *order* are old ones or new ones. Appending keeps the list readable."""
+    (container, is_declared), names = shape, "abcde"
+    items = {name: kind(name=name, secret=f"{name}-secret") for name in names[:count]}
+    inner = (list[kind] if container is list else tuple[kind, ...]) if is_declared else Any
+    value, coder = {"team": container(items.values())}, make_coder("exact-json", declared := dict[str, inner])
+    stored = dump("it", value, declared, "exact-json") if is_task else coder.encode(value)
+    text = stored.data if is_task else json.loads(stored)
+    text["team"] = [text["team"][at] if at < count else {"name": names[at]} for at in order]
+
+    try:
+        edited = stored if is_task else msgspec.json.encode(text) + stored[len(stored.rstrip()) :]
+        team = (load("it", edited, declared) if is_task else coder.decode(b"key", edited))["team"]
+    except InvalidRequest:
+        assert order[:count] != list(range(count))
+    else:
+        for item in team:
+            secret = getattr(item, "secret", None) or getattr(item, "_secret", "")
+            assert not secret.endswith("-secret") or secret == f"{item.name}-secret"
+
+
+@pytest.mark.parametrize("route", ["json", "msgpack"])
+@pytest.mark.parametrize("change", [lambda it: it[1:], lambda it: it[::-1]], ids=["filter", "sort"])
+def test_a_new_validator_gives_no_item_the_secret_of_another(route, change):
+    kind = HIDING[0]
+    old = declare("Team", secret=(list[kind], []))
+    new = declare("Team", secret=(Annotated[list[kind], pydantic.AfterValidator(change)], []))
+    value = old(name="team", secret=[kind(name=name, secret=name) for name in "ab"])
+    data = make_coder(f"exact-{route}", old).encode(value)
+
+    with pytest.raises(InvalidRequest, match="a validator has removed or moved"):
+        make_coder(route, new).decode(b"key", data)
+
+
+def test_items_keep_their_secrets_if_their_class_gains_a_field():
+    old = declare("Member", secret=EXCLUDED)
+    data = make_coder("exact-json", list[old]).encode([old(name=name, secret=name) for name in "ab"])
+    new = pydantic.create_model("Member", __base__=old, age=(int, 0))
+
+    assert [it.name + it.secret for it in make_coder(None, list[new]).decode(b"key", data)] == ["aa", "bb"]
