@@ -10,7 +10,7 @@ import pytest
 
 import huton
 from huton.tasks import TaskFailed
-from tests.support.releases import extract_release
+from tests.support.releases import released_python
 from tests.tasks.simulated import simulated, start_worker
 
 pytestmark = pytest.mark.slow
@@ -149,8 +149,7 @@ else:
 @pytest.mark.real_time
 def test_runs_and_values_of_version_0_8_finish_and_read_as_before(tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
-    extract_release("a42dc772", tmp_path / "release", "huton")
-    old = ["/usr/bin/env", f"PYTHONPATH={tmp_path / 'release'}", sys.executable]
+    old = released_python(tmp_path / "release")
 
     for python, part in ((old, "begin"), ([sys.executable], "continue"), (old, "read")):
         subprocess.run([*python, "program.py", part], cwd=tmp_path, check=True)
