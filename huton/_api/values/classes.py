@@ -11,7 +11,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from inspect import getattr_static
 from pathlib import PurePath
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Final, TypeVar, get_args, get_origin, is_typeddict
 
 import attrs
 import msgspec
@@ -19,6 +19,7 @@ import msgspec
 from huton._api.values.pydantic_models import is_model
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
+from huton._util.system.annotations import attribute_types
 
 T = TypeVar("T")
 
@@ -56,6 +57,10 @@ class Unstorable(TypeError):
 
 class UnknownClass(Unstorable):
     """This process lacks a class that a patch names."""
+
+
+class HiddenField(Unstorable):
+    """A codec would have to store an excluded, private or redacted field, which may hold a secret."""
 
 
 def is_record(kind: object) -> bool:
@@ -288,13 +293,10 @@ class _ModelLayout(Layout):
 
 @_cached
 def field_types(kind: Any) -> Mapping[str, Any]:
-    """Return the annotations of the fields of a record or a ``TypedDict``, or nothing if they cannot be evaluated."""
+    """Return the annotations of the fields of a record or a ``TypedDict``."""
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
-    try:
-        return get_type_hints(kind, include_extras=True)
-    except Exception:
-        return {}
+    return attribute_types(kind)
 
 
 def is_url(kind: type) -> bool:
@@ -369,8 +371,8 @@ class Classes:
     def _declared(self) -> list[type]:
         return list(filter(_is_named, self.mentioned()))
 
-    def mentioned(self) -> list[Any]:
-        """Return the types in the declaration, those of their fields, and their subclasses."""
+    def mentioned(self, *, subclasses: bool = True) -> list[Any]:
+        """Return the types in the declaration, those of their fields, and their *subclasses*."""
         found = [self._kind]
         seen: dict[int, Any] = {}
         for kind in found:
@@ -381,7 +383,8 @@ class Classes:
             if not isinstance(kind, type):  # An alias or a NewType.
                 found += [getattr(kind, name) for name in ("__value__", "__supertype__") if hasattr(kind, name)]
             elif (is_record(kind) or is_typeddict(kind)) and not _is_library_base(kind):
-                found += [_origin(kind), *field_types(kind).values(), *reversed(type.__subclasses__(kind))]
+                found += [_origin(kind), *field_types(kind).values()]
+                found += reversed(type.__subclasses__(kind)) if subclasses else ()
         return list(seen.values())
 
 
