@@ -161,7 +161,10 @@ class StoredDeque(Handle[V, Any]):
         Raises:
             ValueError: *value* is not in the deque.
         """
-        for data in self._element_encodings(value):
+        for data in (encodings := self._element_encodings(value)):
+            # A write reaches the log, and the encoding of another codec may hold hidden fields.
+            if len(encodings) > 1 and await self._access.read((b"LPOS", data)) is None:
+                continue
             if (await self._access.write((b"LREM", b"1", data), holding=holding))[0]:
                 return
         raise ValueError("the value is not in the deque")

@@ -365,7 +365,9 @@ class TransactionDeque(DequeView[V]):
 
     def remove(self, value: V) -> None:
         """See ``StoredDeque.remove``."""
-        for data in self._element_encodings(value):
+        for data in (encodings := self._element_encodings(value)):
+            if len(encodings) > 1 and self._access.read((b"LPOS", data)) is None:
+                continue
             if (self._access.write((b"LREM", b"1", data)))[0]:
                 return
         raise ValueError("the value is not in the deque")

@@ -37,6 +37,7 @@ from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._util.exception_groups import is_only
+from huton._util.system.annotations import signature_of
 from huton.core.kv.limits import check_integer, describe_value
 from huton.core.kv.queues.commands import Settlement
 from huton.errors import HutonError, InvalidRequest, LeaseLost
@@ -357,7 +358,7 @@ def _check_function(function: object, *, is_async: bool) -> None:
         raise InvalidRequest("huton.sync does not run async functions: pass a plain function, or use huton.aio")
     with suppress(ValueError):  # Some built-in functions have no signature.
         try:
-            inspect.signature(function, follow_wrapped=False).bind(None)
+            signature_of(function, follow_wrapped=False).bind(None)
         except TypeError as error:
             raise InvalidRequest(f"work calls the function with one argument, the job: {error}") from None
 

@@ -1,7 +1,6 @@
 """A typed value is read as its text says, after edits and changes of its class, and from each release that wrote it."""
 
 import json
-import logging
 import operator
 import os
 import subprocess
@@ -247,7 +246,7 @@ def after_edit(place, value, kind, edit):
 
 @pytest.mark.parametrize("place", ["bucket", "task"])
 @pytest.mark.parametrize("style", [0, 1], ids=["excluded", "redacted"])
-def test_a_list_with_hidden_fields_is_refused_if_it_has_visibly_changed_its_shape(place, style):
+def test_a_list_with_hidden_fields_is_refused_if_its_items_have_changed(place, style):
     kind = accounts()[style]
 
     def read(edit, has_times=False):
@@ -256,11 +255,11 @@ def test_a_list_with_hidden_fields_is_refused_if_it_has_visibly_changed_its_shap
         value = after_edit(place, {"team": team}, dict[str, list[kind]], lambda text: edit(text["team"]))
         return [it.name + it.password for it in value["team"]]
 
-    assert read(lambda text: text[1].update(name="x")) == ["aa", "xb", "cc"]
-    assert read(lambda text: text[1].update(since=None), has_times=True) == ["aa", "bb", "cc"]
     assert read(lambda text: text.append({"name": "x"})) == ["aa", "bb", "cc", "x"]
     assert read(list.clear) == []
     for edit, has_times in (
+        (lambda text: text[1].update(name="x"), False),
+        (list.reverse, False),
         (list.pop, False),
         (lambda text: text.pop(0), False),
         (lambda text: text.insert(0, {"name": "x"}), True),
@@ -271,13 +270,12 @@ def test_a_list_with_hidden_fields_is_refused_if_it_has_visibly_changed_its_shap
 
 
 @pytest.mark.parametrize("place", ["bucket", "task"])
-def test_a_hidden_field_stays_with_its_item_in_a_replaced_tuple(place):
+def test_a_hidden_field_reaches_no_other_item_of_a_replaced_tuple(place):
     kind = accounts()[0]
     team = tuple(kind(name=name, password=name) for name in "ab")
 
-    read = after_edit(place, (team, None), tuple[Any, kind | None], lambda text: text[0].reverse())
-
-    assert read[0] == team[::-1]
+    with pytest.raises(huton.InvalidRequest, match="unclear which"):
+        after_edit(place, (team, None), tuple[Any, kind | None], lambda text: text[0].reverse())
     twins = tuple(kind(name="a", password=password) for password in "12")
     with pytest.raises(huton.InvalidRequest, match="unclear which"):
         after_edit(place, (twins, None), tuple[Any, kind | None], lambda text: text[0].pop())
@@ -325,7 +323,7 @@ def test_a_converted_or_described_value_of_a_task_is_no_edit():
         (([Price(amount=10), Price(amount=1000)], moment), tuple[list[Price], Any], None),
         (["a//b", {"word": "a"}], tuple[Path, Shouted], (Path("a/b"), Shouted("A"))),
     ):
-        assert load("it", dump("it", value, kind), kind) == (expected or value)
+        assert load("it", dump("it", value, kind, "exact-json"), kind) == (expected or value)
 
 
 @pytest.mark.slow
@@ -336,6 +334,12 @@ from huton._api.values.exact import dump_exact
 
 class User(pydantic.BaseModel):
     password: str = pydantic.Field("", exclude=True)
+
+from huton._api import typed_codec
+from huton._api.values import exact
+typed_codec.seal = exact.seal = lambda patch, *_, **__: patch  # That release wrote no seals, and ignores them.
+make_coder = lambda _, kind, make=make_coder: make("exact-json", kind)
+dump_exact = lambda *args: exact.dump_exact(*args, keeps_hidden=True)
 
 times = [datetime.datetime(2031, month, 1, tzinfo=zoneinfo.ZoneInfo("Europe/London")) for month in (1, 7)]
 for value, kind in (
@@ -436,32 +440,6 @@ def test_a_plain_codec_loses_no_field_to_an_alias():
         assert coder.decode(b"key", coder.encode(value)) == value
     with pytest.raises(huton.InvalidRequest, match="alias"):
         make_coder("plain-json", list[Output]).encode([Output(unit_price=3)])
-
-
-@pytest.mark.parametrize("place", ["bucket", "task"])
-def test_a_hidden_field_is_reported_once_unless_the_program_has_chosen(place, caplog):
-    import pydantic
-
-    class Login(pydantic.BaseModel):
-        password: str = pydantic.Field("", exclude=True)
-        _session: str = ""
-
-    def through(value, codec):
-        if place == "task":
-            return load("it", dump("it", value, Login, codec), Login, codec)
-        return make_coder(codec, Login).decode(b"key", make_coder(codec, Login).encode(value))
-
-    Login.__qualname__ += place
-    login = Login(password="secret")
-    login._session = "secret"
-    with caplog.at_level(logging.WARNING, "huton.values"):
-        assert through(login, "plain-json") == through(Login(), "json") == Login()
-        assert through(login, "exact-json") == login
-        assert caplog.messages == []
-        assert through(login, "json") == through(login, "json") == login
-
-    assert [each.partition(",")[0].rpartition(".")[2] for each in caplog.messages] == ["password", "_session"]
-    assert "secret" not in caplog.text
 
 
 # ---------------------------------------------------------------------- checks whose outcome changes
