@@ -88,7 +88,8 @@ VERSION_SENSITIVE = """
     tests/api/bridge/test_sync.py tests/api/bridge/test_interrupts.py tests/server/http/test_server.py
     tests/server/test_authentication.py tests/runtime/node/test_tls.py tests/lmdb/test_forks.py tests/lmdb/test_kill.py
     tests/lmdb/test_storage.py tests/tasks/test_timeouts.py tests/tasks/test_deployments.py
-    tests/core/wire/test_codec.py tests/util/security/test_keys.py
+    tests/core/wire/test_codec.py tests/util/security/test_keys.py tests/util/test_annotations.py
+    tests/system/test_pythons.py
     tests/api/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
     tests/cli/commands/test_redis_copy.py::test_a_closed_idle_connection_is_reopened
     tests/cli/commands/test_redis_copy.py::test_a_read_only_user_suffices
@@ -697,7 +698,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]",
     ),
 }, python=NEWEST_PYTHON)
-define("lowest", "The lowest supported versions of the dependencies.", "uv", {
+define("lowest", "The lowest supported dependencies, on the Python of Debian 12.", "uv", {
     "pytest": Check(
         "Runs the tests that depend on the versions.",
         lowest_versions,
@@ -705,7 +706,7 @@ define("lowest", "The lowest supported versions of the dependencies.", "uv", {
         nightly=Form(shares(f"-m 'slow or long' {VERSION_SENSITIVE}", 8), 1.5),
         default=VERSION_SENSITIVE,
     ),
-})
+}, python="python3.11.2")
 define("newest", "The newest versions of the dependencies.", f"-e . uv {groups('tests', 'hosts')} {SCRIPT_LIBRARIES}", {
     "dependencies": Check(
         "Repeats the checks that depend on other packages, without the lock.",

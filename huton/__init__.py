@@ -10,7 +10,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from huton import _moved  # noqa: F401  # It installs the finder that stored pickles need
+import_module("huton._util.system.eager_imports")  # This comes first, because it affects every later import.
+import_module("huton._moved")  # It installs the finder that stored pickles need.
 
 if TYPE_CHECKING:
     from huton import aio as aio
@@ -83,6 +84,7 @@ if TYPE_CHECKING:
     from huton._runtime.backend.monitoring.status import NodeStatus as NodeStatus
     from huton._runtime.backend.simulation_hook import process_local as process_local
     from huton._runtime.eventloop.thread_guard import Closed as Closed
+    from huton._util.system import eager_imports  # noqa: F401  # likewise
     from huton.config import Address as Address
     from huton.config import Config as Config
     from huton.core.kv.buckets import BucketUsage as BucketUsage

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 
 import trio
 
-from huton._api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout
+from huton._api.arguments import (
+    Seconds,
+    check_address,
+    check_flag,
+    check_member_name,
+    check_timeout,
+    item_bytes,
+    keys_bytes,
+)
 from huton._api.bucket import Bucket
 from huton._api.codecs import Codec, CodecName, Coder, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucket
@@ -54,6 +62,9 @@ trio.lowlevel.disable_ki_protection(Coder.encode)
 trio.lowlevel.disable_ki_protection(QueueOptions.put_many_command)
 trio.lowlevel.disable_ki_protection(element_words)
 trio.lowlevel.disable_ki_protection(pair_list)
+trio.lowlevel.disable_ki_protection(keys_bytes)
+trio.lowlevel.disable_ki_protection(item_bytes)
+trio.lowlevel.disable_ki_protection(check_subscription)
 
 
 @public("huton")

@@ -55,6 +55,8 @@ class MappedTree:
         self._tree = CheckedTree(file, checksum_seed)
         self._unpack_head, self._head_bytes = file.header.unpack_from, file.header.size
         self._page_bytes, self._base, self._key_padding = file.page_bytes, file.base, file.key_padding
+        # Before Python 3.11.5, ``mmap.find`` reads the byte after its range. No key ends a page: its record follows it.
+        self._search_bytes = self._page_bytes - 1
         self._next_id = file.next_id_position()
         self._previous_id = data[self._next_id]
         if PAGE_NUMBER.unpack(self._previous_id)[0] > transaction:
@@ -114,8 +116,10 @@ class MappedTree:
         by the key, which is several times faster than a binary search in Python.
         """
         data, start = self._data, page * self._page_bytes
-        offsets_start, origin, stop = start + self._head_bytes, start + self._base, start + self._page_bytes
+        offsets_start, origin, stop = start + self._head_bytes, start + self._base, start + self._search_bytes
         offsets_stop = origin + self._unpack_head(data, start)[2]
+        if offsets_stop > stop:
+            raise Unreadable
         pattern = _pack_u16(len(key)) + key
         found = offsets_stop + _NODE_BYTES - 3
         while (found := data.find(pattern, found + 1, stop)) >= 0:

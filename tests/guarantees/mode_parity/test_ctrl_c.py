@@ -223,9 +223,19 @@ def must_be_interrupted(*_):
     pytest.fail("the interrupt waits for a checkpoint")
 
 
+class EndlessItems(dict):
+    """A mapping that computes its items."""
+
+    items = must_be_interrupted
+
+
 ENDLESS_CODEC = (must_be_interrupted, bytes)
 CALLS_WITH_ENDLESS_ARGUMENTS = {
     "put_many": lambda node: node.queue("jobs").put_many(map(must_be_interrupted, "a")),
+    "get_many": lambda node: node.bucket("b").get_many(map(must_be_interrupted, "a")),
+    "typed get_many": lambda node: node.bucket("b", codec="json").get_many(map(must_be_interrupted, "a")),
+    "set_many": lambda node: node.bucket("b").set_many(EndlessItems()),
+    "subscribe": lambda node: node.subscribe(patterns=map(must_be_interrupted, "a")),
     "extend": lambda node: node.bucket("b").as_deque("k").extend(map(must_be_interrupted, "a")),
     "update": lambda node: node.bucket("b").as_ranking("k").update(map(must_be_interrupted, "a")),
     "put": lambda node: node.queue("jobs", codec=ENDLESS_CODEC).put(1),
