@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from huton._api.bridge import received  # noqa: F401  # PyInstaller must bundle it, and finds no other import
     from huton._api.bucket import Bucket as Bucket
     from huton._api.bucket_view import BucketView as BucketView
+    from huton._api.bypass import outside_transaction as outside_transaction
     from huton._api.codecs import Codec as Codec
     from huton._api.codecs import Entry as Entry
     from huton._api.coded_bucket import CodedBucket as CodedBucket
@@ -252,6 +253,7 @@ _HOMES = {
     "connect": "huton._api.open",
     "open": "huton._api.open",
     "open_node": "huton._api.open",
+    "outside_transaction": "huton._api.bypass",
     "process_local": "huton._runtime.backend.simulation_hook",
 }
 

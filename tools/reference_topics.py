@@ -168,7 +168,7 @@ Redis clients use [`MULTI`, `EXEC` and `WATCH`](../redis.md#pipelines-and-transa
 
 {{contents}}
 
-::: huton Transaction TransactionBucket CodedTransactionBucket View BucketView CodedBucketView
+::: huton Transaction TransactionBucket CodedTransactionBucket outside_transaction View BucketView CodedBucketView
 """,
     "coordination": f"""
 # Locks, watches and messages

@@ -21,6 +21,7 @@ from huton._api.arguments import (
     parse_expire_when,
     parse_write_ttl,
 )
+from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.codecs import NO_CODEC
 from huton._api.collections.access import AsyncAccess
 from huton._api.collections.deques import StoredDeque
@@ -111,6 +112,8 @@ class Bucket:
     ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
     with a size limit, a write can raise ``ValueTooLarge``.
 
+    Inside a transaction, reads and writes raise ``InvalidRequest`` unless they go through ``within``.
+
     Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
 
@@ -120,6 +123,8 @@ class Bucket:
     In ``huton.sync`` and ``huton.aio``, however, a forked child can keep using the buckets of a shared node or a
     client; see ``Node``.
     """
+
+    _ignores_transactions = False  # Set by Django's cache.
 
     def __init__(self, backend: Backend, name: bytes) -> None:
         self._backend = backend
@@ -214,14 +219,14 @@ class Bucket:
             NotUpgraded: a member runs an older version.
         """
         command = Expire(self._name, check_key(key_bytes(key)), 0, None, check_revision(expected_revision))
-        if not (await submit(self._backend, command, ChangeResult, holding)).changed:
+        if not (await submit(self._checked_backend(), command, ChangeResult, holding)).changed:
             raise CompareFailed("the key has a different revision or does not exist")
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
         """Delete up to 250,000 *keys* atomically, and return how many of them existed."""
         if not (checked := check_batch(keys)):
             return await self._skip_empty_batch()
-        return (await submit(self._backend, Delete(self._name, checked), DeleteResult, holding)).count
+        return (await submit(self._checked_backend(), Delete(self._name, checked), DeleteResult, holding)).count
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
         """Delete all keys in the bucket atomically, and return how many there were.
@@ -229,7 +234,7 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        return (await submit(self._backend, Clear(self._name), DeleteResult, holding)).count
+        return (await submit(self._checked_backend(), Clear(self._name), DeleteResult, holding)).count
 
     async def increment(
         self,
@@ -261,8 +266,8 @@ class Bucket:
             else IncrementWithTtl(self._name, checked, number, ttl_ns(ttl))
         )
         if (only_if := check_only_if(only_if)) is not None:
-            return (await submit_if(self._backend, command, IncrementResult, only_if, holding)).value
-        return (await submit(self._backend, command, IncrementResult, holding)).value
+            return (await submit_if(self._checked_backend(), command, IncrementResult, only_if, holding)).value
+        return (await submit(self._checked_backend(), command, IncrementResult, holding)).value
 
     async def expire(
         self,
@@ -292,7 +297,7 @@ class Bucket:
         command = Expire(
             self._name, check_key(key_bytes(key)), ttl_ns(ttl, allow_zero=True), parse_expire_when(when), revision
         )
-        return (await submit(self._backend, command, ChangeResult, holding)).changed
+        return (await submit(self._checked_backend(), command, ChangeResult, holding)).changed
 
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
@@ -304,7 +309,7 @@ class Bucket:
         """
         revision = None if expected_revision is None else check_revision(expected_revision)
         command = Expire(self._name, check_key(key_bytes(key)), None, None, revision)
-        return (await submit(self._backend, command, ChangeResult, holding)).changed
+        return (await submit(self._checked_backend(), command, ChangeResult, holding)).changed
 
     # ------------------------------------------------------------------ linearizable reads
 
@@ -325,7 +330,7 @@ class Bucket:
 
     async def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        return await self._backend.query(TtlQuery(self._name, check_key(key_bytes(key))))
+        return await self._checked_backend().query(TtlQuery(self._name, check_key(key_bytes(key))))
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key.
@@ -333,7 +338,9 @@ class Bucket:
         If the key holds a collection, the entry has its ``type`` and ``length``, and reading its ``value`` raises
         ``WrongType``. The same holds for the entries of ``get_many`` and ``scan``.
         """
-        return (await self._backend.query(EntryQuery(self._name, (check_key(key_bytes(key)),)), min_revision))[0]
+        return (
+            await self._checked_backend().query(EntryQuery(self._name, (check_key(key_bytes(key)),)), min_revision)
+        )[0]
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
         """Read up to 250,000 *keys* atomically, and return their entries in order, with None for missing keys.
@@ -343,7 +350,7 @@ class Bucket:
         if not (checked := check_batch(keys)):
             await self._skip_empty_batch()
             return []
-        return await self._backend.query(EntriesQuery(self._name, checked), min_revision)
+        return await self._checked_backend().query(EntriesQuery(self._name, checked), min_revision)
 
     async def scan(
         self,
@@ -368,14 +375,14 @@ class Bucket:
             reverse: return the entries in descending order.
         """
         query = scan_query(self._name, prefix, start, stop, limit, reverse=reverse)
-        return await self._backend.query(query, min_revision)
+        return await self._checked_backend().query(query, min_revision)
 
     async def count(self, *, min_revision: int | None = None) -> int:
         """Return the number of keys in the bucket.
 
         The number includes expired keys that the cluster has not reclaimed yet.
         """
-        return await self._backend.query(CountQuery(self._name), min_revision)
+        return await self._checked_backend().query(CountQuery(self._name), min_revision)
 
     # ------------------------------------------------------------------ size limit
 
@@ -410,7 +417,7 @@ class Bucket:
         """
         limit = check_size_limit(n_bytes)
         if (await self.usage()).size_limit != limit:
-            await submit(self._backend, SetSizeLimit(self._name, limit), ChangeResult)
+            await submit(self._checked_backend(), SetSizeLimit(self._name, limit), ChangeResult)
 
     async def usage(self) -> BucketUsage:
         """Return the bucket's number of keys, its size and its size limit.
@@ -418,7 +425,7 @@ class Bucket:
         Raises:
             NotUpgraded: the client is connected to a member that runs an older version.
         """
-        return await self._backend.query(UsageQuery(self._name))
+        return await self._checked_backend().query(UsageQuery(self._name))
 
     # ------------------------------------------------------------------ iteration
 
@@ -455,7 +462,7 @@ class Bucket:
         return self.keys()
 
     async def _read_page(self, query: PageQuery) -> Page:
-        return await read_page(self._backend, query)
+        return await read_page(self._checked_backend(), query)
 
     # ------------------------------------------------------------------ collections
 
@@ -629,6 +636,8 @@ class Bucket:
             key = key_bytes(key)
             if not 0 < len(key) <= KEY_BYTES_MAX:
                 check_key(key)
+        if current_scope.get() is not None:
+            self._checked_backend()
         value = self._backend_try_get(self._name, key, 0)
         if value is DECLINED:
             value = self._backend.get_local(self._name, key)
@@ -636,12 +645,12 @@ class Bucket:
 
     def get_entry_local(self, key: Key) -> KeyValue | None:
         """Like ``get_entry``, but read this node's local copy, which may be stale."""
-        return self._backend.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
+        return self._checked_backend().query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
 
     def get_many_local(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Like ``get_many``, but read this node's local copy, which may be stale."""
         checked = check_batch(keys)
-        return self._backend.query_local(EntriesQuery(self._name, checked)) if checked else []
+        return self._checked_backend().query_local(EntriesQuery(self._name, checked)) if checked else []
 
     def scan_local(
         self,
@@ -653,26 +662,34 @@ class Bucket:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Like ``scan``, but read this node's local copy, which may be stale."""
-        return self._backend.query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
+        return self._checked_backend().query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
 
     def count_local(self) -> int:
         """Like ``count``, but read this node's local copy, which may be stale."""
-        return self._backend.query_local(CountQuery(self._name))
+        return self._checked_backend().query_local(CountQuery(self._name))
 
     # ------------------------------------------------------------------ internals
+
+    def _checked_backend(self) -> Backend:
+        """Return the backend, or raise ``InvalidRequest`` if using it would bypass the caller's transaction."""
+        if current_scope.get() is not None and not self._ignores_transactions:
+            refuse_bypass(self._backend)
+        return self._backend
 
     async def _skip_empty_batch(self) -> int:
         """Handle a write that was given no keys: write nothing, and return 0.
 
         Like any other write, this call can be cancelled, and fails if the node is closed.
         """
-        await self._backend.checkpoint()
+        await self._checked_backend().checkpoint()
         return 0
 
     def _try_get(self, key: Key, min_revision: int | None) -> bytes | Declined | None:
         """Validate the arguments of ``get``, and try to answer it without waiting. Any thread may call this method."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             key = check_key(key_bytes(key))
+        if current_scope.get() is not None:
+            self._checked_backend()
         return self._backend_try_get(self._name, key, None if min_revision is None else check_revision(min_revision))
 
     def _put(
@@ -689,7 +706,7 @@ class Bucket:
         if keep_ttl and self._backend.data_version == 1:
             write = self._put_after_catching_up
         return write(
-            self._backend,
+            self._checked_backend(),
             self._name,
             items,
             duration_ns,

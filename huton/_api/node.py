@@ -9,6 +9,7 @@ import trio
 
 from huton._api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout
 from huton._api.bucket import Bucket
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import Codec, CodecName, Coder, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucket
 from huton._api.collections.arguments import element_words, pair_list
@@ -341,11 +342,12 @@ class Node:
             codec, type: see ``bucket``.
 
         Raises:
-            InvalidRequest: an argument is invalid.
+            InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
             NotUpgraded: a member runs an older version.
         """
+        refuse_bypass(self._backend)
         command = publish_command(channel, encode_message(value, codec, type), self._backend.value_bytes_max)
         return (await submit(self._backend, command, CallResult)).revision
 
@@ -522,6 +524,9 @@ class Node:
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
         transaction. Callers that keep conflicting on a key take turns, across all processes.
 
+        The function can use buckets, queues and tasks of this cluster only through the transaction; see
+        ``Transaction``.
+
         A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
         their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
         attempt, up to 10 seconds. Writes that do not read the key, ``transaction``, and Redis and HTTP clients never
@@ -536,7 +541,7 @@ class Node:
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
-            InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
+            InvalidRequest: the call is nested in another transaction, or *function* is a generator function.
             LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """

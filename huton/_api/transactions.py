@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from huton._api.arguments import Seconds
 from huton._api.bucket import Bucket
+from huton._api.bypass import NESTED_MESSAGE, Scope, current_scope, refuse_bypass
 from huton._api.codecs import Codec, CodecName, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedTransactionBucket
 from huton._api.interrupt_cleanup import closes_on_interrupt
@@ -47,6 +48,11 @@ class Transaction:
     commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
     nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
+    In the block, and in the tasks that it starts, a call through an ordinary bucket, collection, queue or task of the
+    same cluster raises ``InvalidRequest``. So do ``Node.publish`` and a further transaction. To make such a call on
+    purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
+    and Django's cache work as usual, and are not a part of the transaction.
+
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
     """
@@ -57,7 +63,11 @@ class Transaction:
         holding: FencingToken | None = None,
         new_buffer: Callable[[TransactionBackend, Fence | None], TransactionBuffer] = TransactionBuffer,
         finishing: object = None,
+        *,
+        has_scope: bool = True,  # False in the simulator, whose coroutines all share one context.
     ) -> None:
+        self._has_scope = has_scope
+        self._scope: Scope | None = None
         self._buffer = new_buffer(backend, None if holding is None else fencing_condition(holding))
         self._awaited: AwaitedTransaction | None = None
         self._job = None if finishing is None else unwrap_job(finishing)
@@ -201,21 +211,41 @@ class Transaction:
         """Return the queue *name* within this transaction; the arguments are those of ``Node.queue``."""
         return TransactionQueue(self._buffer, QueueOptions.parse(name, codec, type, lease, tries, backoff))
 
+    def _refuse_nesting(self) -> None:
+        if current_scope.get() is not None:
+            refuse_bypass(self._buffer._backend, NESTED_MESSAGE)
+
+    def _begin_scope(self) -> None:
+        """Refuse the calls with which the current thread or task would bypass this transaction."""
+        self._end_scope()
+        if self._has_scope:
+            self._scope = Scope(self._buffer._backend)
+            current_scope.set(self._scope)
+
+    def _end_scope(self) -> None:
+        if self._scope is not None:
+            self._scope.end()
+
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
+        self._end_scope()
         self._buffer.close()
 
     async def __aenter__(self) -> Transaction:
+        self._refuse_nesting()
         if self._job is not None:
             self._job.check()
             self._job._guard.check_task()
         await self._buffer.begin()
+        self._begin_scope()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            await self._buffer.commit()
-        self._buffer.close()
+        try:
+            if error is None:
+                await self._buffer.commit()
+        finally:
+            self.close()
         return False

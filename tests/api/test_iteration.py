@@ -71,12 +71,13 @@ def test_iteration_yields_what_scan_returns(
     with pytest.MonkeyPatch.context() as patch, node.view() as view, node.transaction() as transaction:
         patch.setattr(queries, "PAGE_KEYS", 2)
         patch.setattr(iteration, "SCAN_LIMITS", (2,))
-        for source in (bucket, view.bucket("model"), transaction.bucket("model")):
-            assert list(source.items(prefix[:1], **bounds)) == expected
-            assert (
-                list(zip(source.keys(prefix[:1], **bounds), source.values(prefix[:1], **bounds), strict=True))
-                == expected
-            )
+        with huton.outside_transaction():
+            for source in (bucket, view.bucket("model"), transaction.bucket("model")):
+                assert list(source.items(prefix[:1], **bounds)) == expected
+                assert (
+                    list(zip(source.keys(prefix[:1], **bounds), source.values(prefix[:1], **bounds), strict=True))
+                    == expected
+                )
 
 
 def test_pages_are_read_on_demand(bucket: huton.sync.Bucket, pages: list[queries.Page]) -> None:

@@ -54,7 +54,8 @@ async def test_messages_arrive_once_and_in_order(tmp_path: Path, is_remote: bool
                 async with servers.node.transaction() as transaction:
                     transaction.bucket("b").get("k")
                     transaction.publish("news", b"4")
-                    await node.bucket("b").set("k", b"")
+                    with huton.outside_transaction():
+                        await node.bucket("b").set("k", b"")
             with servers.redis() as redis:
                 assert await in_thread(lambda: redis.publish("news", "5")) == 2
 

@@ -8,6 +8,7 @@ from math import inf
 import pytest
 import trio
 
+import huton
 from huton import Closed, Conflict, InvalidRequest, NoLeader
 from huton._api.retries import ATTEMPTS_MAX, TURNS_MAX, run_with_retries
 from huton._runtime.backend.transactions.turns import Turns
@@ -45,7 +46,8 @@ class Caller:
             await trio.sleep(seconds[number] if number < len(seconds) else 0.004)
             self.turns.append(held_turns(self._cluster))
             if number < len(conflicts):
-                await self.other.increment(key)
+                with huton.outside_transaction():
+                    await self.other.increment(key)
             return number + 1
 
         return await run_with_retries(self.node.tries(limit), None, None, function)
@@ -130,7 +132,8 @@ async def test_a_caller_joins_the_queue_after_one_conflict_if_others_are_in_it(c
         caller.times.append(trio.current_time())
         await settle()
         if len(caller.times) == 1:
-            await caller.other.increment("n")
+            with huton.outside_transaction():
+                await caller.other.increment("n")
 
     await caller.node.transact(copy)
 

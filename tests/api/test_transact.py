@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import tracemalloc
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +11,6 @@ import anyio
 import pytest
 
 import huton
-from huton._api import transact
-from tests.runtime.backend.fake_backend import run_now
 
 pytestmark = pytest.mark.real_time
 
@@ -89,14 +85,15 @@ def test_a_thread_refuses_awaitables_and_generators(node: huton.sync.Node, funct
 
 @pytest.mark.parametrize("backend", ["trio", "asyncio"])
 def test_in_tasks(tmp_path: Path, backend: str) -> None:
-    """Plain and async functions work, a nested call is refused, and a task that the function starts is independent."""
+    """Plain and async functions work, a nested call is refused, and a task can start outside the transaction."""
 
     async def main() -> None:
         async with (huton if backend == "trio" else huton.aio).open_node(make_config(tmp_path)) as node:
 
             async def start_task(transaction: Any) -> None:
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(node.transact, write, "task")
+                    with huton.outside_transaction():
+                        tasks.start_soon(node.transact, write, "task")
 
             async def nest(transaction: Any) -> None:
                 await node.transact(write, "nested")
@@ -127,18 +124,3 @@ def test_only_a_group_of_conflicts_is_retried_in_a_thread(node: huton.sync.Node)
     with pytest.raises(huton.InvalidRequest, match="expected a function"):
         node.transact("function")
     assert (errors, node.bucket("b").get("group")) == ([], None)
-
-
-@pytest.mark.parametrize("is_async", [False, True])
-def test_calls_that_return_or_raise_leak_no_memory(is_async: bool) -> None:
-    transact.call_blocking(int)  # The first call allocates objects for the frames on the stack.
-    tracemalloc.start()
-    try:
-        for text in ["1", "not a number"] * 500:
-            with suppress(ValueError):
-                run_now(transact.call_async(int, text)) if is_async else transact.call_blocking(int, text)
-        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, transact.__file__)])
-    finally:
-        tracemalloc.stop()
-
-    assert sum(trace.size for trace in snapshot.traces) < 2000

@@ -68,10 +68,12 @@ def test_a_client_does_not_send_its_earlier_reads_again(tmp_path: Path, checked:
     ):
         inside = transaction.bucket("b")
         for number in range(20):
-            node.bucket("b").set("other", b"")
+            with huton.outside_transaction():
+                node.bucket("b").set("other", b"")
             inside.get(f"absent {number}")
         assert sum(checked) == 0
-        node.bucket("b").set("absent 3", b"")
+        with huton.outside_transaction():
+            node.bucket("b").set("absent 3", b"")
         with pytest.raises(huton.Conflict, match="absent 3"):
             inside.get("last")
 

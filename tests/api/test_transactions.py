@@ -13,6 +13,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+import huton
 from huton._api.bucket import Bucket
 from huton._api.retries import ATTEMPTS_MAX
 from huton._api.transactions import Transaction
@@ -244,7 +245,8 @@ async def test_transact_retries_only_conflicts_and_up_to_a_limit(
             nonlocal calls
             calls += 1
             transaction.bucket("b").get("k")
-            await node.bucket("b").set("k", b"%d" % calls)
+            with huton.outside_transaction():
+                await node.bucket("b").set("k", b"%d" % calls)
             transaction.bucket("b").set("k", b"mine")
 
         with pytest.raises(Conflict, match="'k' in bucket b'b' has changed"):

@@ -319,7 +319,8 @@ class Application:
             if how == "transaction":  # Another request enqueues the first run while the transaction is open.
                 with tasks.node.transaction() as transaction:
                     handles = delayed.using(transaction=transaction).enqueue_many(calls[1:])
-                    handles.insert(0, delayed.enqueue(*calls[0]))
+                    with huton.outside_transaction():
+                        handles.insert(0, delayed.enqueue(*calls[0]))
                 return handles
             if how == "debounce" and runs[0].delay:  # The second call changes the key of the limit.
                 debounced = {call: declared.using(debounce=runs[0].delay, key=str(call)) for call in calls}

@@ -41,6 +41,7 @@ from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import enter_block
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.views_and_transactions import (
@@ -182,6 +183,7 @@ class Node(SameRepr):
     async def publish(
         self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None
     ) -> int:
+        refuse_bypass(self._inner._backend)
         return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
 
     def subscribe(self, **forwarded: Any) -> Subscription[Any]:
@@ -347,7 +349,7 @@ class BucketView:
         return True
 
 
-class Transaction(Block):
+class Transaction:
     def bucket(
         self,
         name: str | bytes,
@@ -370,11 +372,25 @@ class Transaction(Block):
         queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
         return TransactionQueue(queue(**forwarded), self._loop)
 
+    def close(self) -> None:
+        self._inner._end_scope()
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+    async def __aenter__(self) -> Transaction:
+        self._inner._refuse_nesting()
+        await call(self._loop, enter_block, self._inner)
+        self._inner._begin_scope()
+        return self
+
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            await commit(self._inner, self._loop)
+        try:
+            if error is None:
+                await commit(self._inner, self._loop)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 
@@ -474,6 +490,7 @@ class Queue(SameRepr, Generic[V]):
         return await call(self._loop, self._inner._put_many, self._inner._put_many_command(**forwarded))
 
     async def take(self, *, timeout: Seconds | None) -> Job[V] | None:
+        self._inner._checked_backend()
         job = await call(self._loop, partial(self._inner.take, timeout=timeout))
         return None if job is None else Job(job, self._loop)
 

@@ -188,17 +188,22 @@ class Bucket:
 
 class Transaction:
     def __enter__(self) -> Transaction:
+        self._inner._refuse_nesting()
         if not begin_in_caller(self._loop, self._inner):
             call(self._loop, None, enter_block, self._inner)
+        self._inner._begin_scope()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            if commit_in_caller(self._loop, self._inner):
-                return False
-            call(self._loop, None, self._inner.__aexit__, None, None, None)
+        try:
+            if error is None:
+                if commit_in_caller(self._loop, self._inner):
+                    return False
+                call(self._loop, None, self._inner.__aexit__, None, None, None)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 

@@ -15,6 +15,7 @@ from huton._api.bridge.forks import Attachment, CallerLoop, NodeLoop
 from huton._api.bridge.single_query import try_in_caller
 from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton._api.bucket import Bucket
+from huton._api.bypass import check_forwarded, current_scope
 from huton._api.locks import Lock, LockBlock, leadership_terms
 from huton._api.transactions import Transaction
 from huton._runtime.eventloop.thread_guard import Closed
@@ -56,6 +57,8 @@ async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, *
         return await function(*args, **kwargs)
     if isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
         await wait_started(loop)
+    if current_scope.get() is not None:
+        check_forwarded(function)
     if (found := try_in_caller(function, args, kwargs)) is not DECLINED:
         await asyncio.sleep(0)
         return cast("T", found)

@@ -16,6 +16,7 @@ from huton._api.bridge.lifecycle import NodeRunner, open_runner
 from huton._api.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
+from huton._api.bypass import check_forwarded, current_scope
 from huton._api.collections.access import ViewAccess
 from huton._api.node import Node
 from huton._api.open import open_or_connect
@@ -176,6 +177,8 @@ class NodeLoop:
         if self.attachment.is_shared and isinstance(getattr(function, "__self__", None), BLOCKING_CLASSES):
             self._check_process()
             return function(*args, **kwargs)
+        if current_scope.get() is not None:
+            check_forwarded(function)
         loop = self._loop()
         loop.guard.check_may_wait()
         return loop.run_sync(function, *args, **kwargs)

@@ -1,4 +1,4 @@
-"""Give Django's cache local hits, and values in parts, through a bucket of ``huton.sync``.
+"""Give Django's cache local hits, values in parts and calls inside transactions, through a bucket of ``huton.sync``.
 
 See ``huton._runtime.backend.parts``.
 """
@@ -17,9 +17,18 @@ from huton.core.kv.conditions import AtRevision
 from huton.errors import WrongType
 
 
-class _SyncBucket(Protocol):
+class _Facade(Protocol):
     _inner: Bucket
+
+
+class _SyncBucket(_Facade, Protocol):
     _loop: Loop
+
+
+def ignore_transactions(*buckets: _Facade) -> None:
+    """Let *buckets* work inside a transaction. Unlike ``outside_transaction``, this adds no cost to a call."""
+    for bucket in buckets:
+        bucket._inner._ignores_transactions = True
 
 
 def local_hit(bucket: _SyncBucket, key: bytes, staleness_s: float) -> bytes | None:

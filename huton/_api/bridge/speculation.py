@@ -22,9 +22,9 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias, TypeVar
 
 from huton._api.bridge import asyncio as asyncio_bridge
 from huton._api.bridge.trio_thread import SIGNAL_POLL_S, run_in_task
+from huton._api.bypass import is_in_transaction
 from huton._api.queues.arguments import QueueOptions, check_priority, check_reason, delay_ns
 from huton._api.queues.job import Action
-from huton._api.transact import is_in_transact
 from huton._runtime.backend.fencing import JobToken
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.remote.backend import RpcBackend
@@ -156,7 +156,7 @@ class SpeculativeTransaction:
         Raises:
             CannotSpeculate: also if *function* raises or writes nothing, because only a commit checks what it has read.
         """
-        if self._backend.data_version < QUEUES_SINCE or is_in_transact():
+        if self._backend.data_version < QUEUES_SINCE or is_in_transaction(self._backend):
             raise CannotSpeculate
         try:
             proposal = self._proposal = Proposal(_bucket_name(self.name), token := self._holding)

@@ -13,6 +13,7 @@ from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
 from huton._api.bridge.single_query import try_in_caller
 from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall, run_in_task
+from huton._api.bypass import check_forwarded, current_scope
 from huton._api.locks import Lock, LockBlock
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
@@ -39,6 +40,8 @@ def call(
         InvalidRequest: *timeout* is invalid.
     """
     timeout = check_timeout(timeout)
+    if current_scope.get() is not None:
+        check_forwarded(function)
     if timeout is not None and isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
         cast("DeferredAttachment", loop.attachment).start(timeout)
     if getattr(function, "__func__", None) in SINGLE_COMMAND_METHODS:

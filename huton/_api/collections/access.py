@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import attrs
 
 from huton._api.arguments import Seconds, check_timeout
+from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.collections.arguments import Command
 from huton._api.collections.pages import AsyncElementIterator, ElementIterator, Pager
 from huton._api.collections.target import Target
@@ -83,11 +84,16 @@ class AsyncAccess:
     def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
         return AsyncElementIterator(self.read, pager, decode)
 
+    def _checked_backend(self) -> Backend:
+        if current_scope.get() is not None:
+            refuse_bypass(self.backend)
+        return self.backend
+
     async def _read(self, command: Command) -> Any:
-        return await self.backend.query(self.target.query(command))
+        return await self._checked_backend().query(self.target.query(command))
 
     async def _write(self, commands: Sequence[Command], holding: FencingToken | None) -> list[Any]:
-        backend = self.backend
+        backend = self._checked_backend()
         operations = self.target.operations(commands, backend.value_bytes_max)
         fences = [] if holding is None else [fencing_condition(holding)]
         if not operations:
@@ -109,7 +115,8 @@ class AsyncAccess:
         # Imported here, because the simulator uses buckets without trio.
         from huton._runtime.backend.blocking import blocking_pop
 
-        reply = await blocking_pop(self.backend, self.target.bucket, (b"B" + name, self.target.key, b"0"), timeout)
+        words = (b"B" + name, self.target.key, b"0")
+        reply = await blocking_pop(self._checked_backend(), self.target.bucket, words, timeout)
         return _as_list(reply)[1:]  # The reply begins with the key.
 
 

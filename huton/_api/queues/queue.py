@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from huton._api.arguments import Seconds, check_flag, check_timeout
+from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.queues.arguments import QueueOptions, check_job_id, decode_name
 from huton._api.queues.child_signals import current_lease
 from huton._api.queues.consumer import Consumer
@@ -49,6 +50,7 @@ class Queue(Generic[V]):
     tries and moves to the dead-letter list.
 
     All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    Inside a transaction they raise ``InvalidRequest``: use ``Transaction.queue`` there.
     """
 
     def __init__(self, backend: NodeBackend, options: QueueOptions) -> None:
@@ -105,7 +107,7 @@ class Queue(Generic[V]):
             NoLeader, Overloaded: the timeout has passed, and the cluster cannot confirm that no job is ready.
         """
         timeout = check_timeout(timeout)
-        consumer = Consumer.of(self._backend, self._options.name)
+        consumer = Consumer.of(self._checked_backend(), self._options.name)
         lease = await consumer.take(timeout)
         if lease is None:
             return None
@@ -214,11 +216,11 @@ class Queue(Generic[V]):
 
     async def counts(self) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""
-        return await self._backend.query(QueueCountsQuery(self._options.name))
+        return await self._checked_backend().query(QueueCountsQuery(self._options.name))
 
     async def get(self, job_id: int) -> JobStatus[V] | None:
         """Return the job *job_id* without taking it, or None if it was acknowledged or deleted."""
-        job = await self._backend.query(JobQuery(self._options.name, check_job_id(job_id)))
+        job = await self._checked_backend().query(JobQuery(self._options.name, check_job_id(job_id)))
         if job is not None and job.reason:
             report_failure_read((self._options.name, job.id))
         return None if job is None else job_status(job, self._options.coder)
@@ -235,7 +237,7 @@ class Queue(Generic[V]):
             query = DeadJobsQuery(
                 self._options.name, jobs[-1].id if jobs else after, min(limit - len(jobs), BATCH_JOBS_MAX)
             )
-            page, has_more = await self._backend.query(query)
+            page, has_more = await self._checked_backend().query(query)
             jobs += [job_status(job, self._options.coder) for job in page]
         for job in jobs:
             report_failure_read((self._options.name, job.id))
@@ -247,7 +249,7 @@ class Queue(Generic[V]):
         A dead job has given up its key. It gets the key back, unless another job holds it by then.
         """
         command = ReviveJobs(self._options.name, (check_job_id(job_id),))
-        return bool((await submit(self._backend, command, JobsResult)).count)
+        return bool((await submit(self._checked_backend(), command, JobsResult)).count)
 
     async def revive_all(self) -> int:
         """Revive all dead jobs, and return their number. Each batch of 1,000 jobs is one write."""
@@ -256,7 +258,7 @@ class Queue(Generic[V]):
     async def delete(self, job_id: int) -> bool:
         """Delete the job *job_id* in any state, and return whether it existed. Its worker loses the lease."""
         command = DeleteJobs(self._options.name, (check_job_id(job_id),))
-        return bool((await submit(self._backend, command, JobsResult)).count)
+        return bool((await submit(self._checked_backend(), command, JobsResult)).count)
 
     async def purge(self, *, dead_only: bool = False) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
@@ -270,12 +272,17 @@ class Queue(Generic[V]):
         if check_flag("dead_only", dead_only):
             return await self._change_dead_jobs(DeleteDeadJobs)
         if b"/" not in self._options.name:  # The queues of tasks are named BUCKET/QUEUE.
-            return (await submit(self._backend, PurgeQueue(self._options.name), DeleteResult)).count
+            return (await submit(self._checked_backend(), PurgeQueue(self._options.name), DeleteResult)).count
         from huton._runtime.runs.admin.changes import purge_queue  # slow to import
 
-        return await purge_queue(self._backend, self._options.name, self._backend.clock.utc() / 1e9)
+        return await purge_queue(self._checked_backend(), self._options.name, self._backend.clock.utc() / 1e9)
 
     # ------------------------------------------------------------------ in the caller's thread
+
+    def _checked_backend(self) -> NodeBackend:
+        if current_scope.get() is not None:
+            refuse_bypass(self._backend)
+        return self._backend
 
     def _put_command(self, value: V, *, delay: Seconds, priority: int, key: str | bytes | None) -> _Put:
         return self._options.put_command(
@@ -288,14 +295,14 @@ class Queue(Generic[V]):
         ), current_lease.get()
 
     def _new_worker(self, function: object, **arguments: Any) -> Worker:  # Any: the arguments of ``Worker``
-        return Worker(self._backend, self._options, function, **arguments)
+        return Worker(self._checked_backend(), self._options, function, **arguments)
 
     # ------------------------------------------------------------------ in the node's event loop
 
     async def _put(self, put: _Put) -> int:
         command, lease = put
         try:
-            return (await submit(self._backend, command, PutResult)).id
+            return (await submit(self._checked_backend(), command, PutResult)).id
         except StorageFull:
             if lease is None or not lease.is_held:
                 raise
@@ -309,7 +316,7 @@ class Queue(Generic[V]):
     async def _put_many(self, put: _Put) -> list[int]:
         command, _ = put
         if not command.values:
-            await self._backend.checkpoint()
+            await self._checked_backend().checkpoint()
             return []
         first = await self._put(put)
         return list(range(first, first + len(command.values)))
@@ -317,7 +324,7 @@ class Queue(Generic[V]):
     async def _change_dead_jobs(self, kind: type[ReviveDeadJobs | DeleteDeadJobs]) -> int:
         count = after = 0
         while True:
-            result = await submit(self._backend, kind(self._options.name, after), JobsResult)
+            result = await submit(self._checked_backend(), kind(self._options.name, after), JobsResult)
             count, after = count + result.count, result.next_after
             if not after:
                 return count

@@ -112,6 +112,11 @@ class NodeBackend(Backend, Protocol):
     def address(self) -> Address: ...
 
     @property
+    def cluster_id(self) -> str | None:
+        """The id of the node's cluster, if it has one. Any thread may read it, and it rarely needs a request."""
+        ...
+
+    @property
     def is_remote(self) -> bool:
         """Whether the node runs in another process."""
         ...

@@ -110,6 +110,11 @@ class InProcessBackend(ReplicaBackend, ABC):
     def address(self) -> Address:
         return parse_address(self._node.me.address)
 
+    @property
+    def cluster_id(self) -> str | None:
+        cluster_id = self._node.cluster_id
+        return None if cluster_id is None else cluster_id.hex()
+
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         started_at = self.clock.now()
         result = await super().query(query, min_revision)

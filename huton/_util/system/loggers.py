@@ -101,15 +101,28 @@ def _freeze_arguments(record: logging.LogRecord) -> None:
         record.msg, record.args = record.getMessage(), ()
 
 
+def is_in_log_handler() -> bool:
+    """Return whether the caller is a part of a log handler, which holds its lock while it runs."""
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    return any(_is_in_own_handler(logger) for logger in loggers if isinstance(logger, logging.Logger))
+
+
 def _is_in_handler_of(logger: logging.Logger | None) -> bool:
     """Return whether this thread holds the lock of a handler that a record of *logger* must pass."""
     while logger is not None:
-        for handler in logger.handlers:
-            # Only the owner of a lock may call ``notify``. A handler may also have no lock, or one of another kind.
-            with suppress(RuntimeError, AttributeError):
+        if _is_in_own_handler(logger):
+            return True
+        logger = logger.parent if logger.propagate else None
+    return False
+
+
+def _is_in_own_handler(logger: logging.Logger) -> bool:
+    for handler in logger.handlers:
+        # Only the owner of a lock may call ``notify``. A handler may also have no lock, or one of another kind.
+        with suppress(RuntimeError, AttributeError):
+            if handler.lock is not None:
                 threading.Condition(handler.lock).notify()
                 return True
-        logger = logger.parent if logger.propagate else None
     return False
 
 

@@ -8,6 +8,7 @@ from itertools import count
 from random import Random
 from typing import Final
 
+from huton._api.bypass import outside_transaction
 from huton._api.protocols import BucketProtocol, TransactionBucketProtocol, TransactionProtocol, TransactionsProtocol
 from huton.errors import Conflict
 from huton.testing.conformance.harness import TICK_NS, expect, expect_error, run_clients, sleep
@@ -51,7 +52,8 @@ async def _check_atomicity(
         transaction.bucket(f"{name}2").set("a", b"second")
         expect("a transaction reads its own writes", (inside.get("a"), inside.get("b")), (b"new", None))
         expect("a transaction scans its own writes", [entry.value for entry in inside.scan()], [b"new"])
-        expect("a write before its commit", await bucket.get("a"), b"old")
+        with outside_transaction():
+            expect("a write before its commit", await bucket.get("a"), b"old")
     written = [*await bucket.scan(), *await second.scan()]
     expect(
         "the values and revisions after a commit",
@@ -75,7 +77,8 @@ async def _check_conflicts(node: TransactionsProtocol, name: str, bucket: Bucket
         await bucket.set_many({"a": b"old", "b": b"old"})
         async with node.transaction() as transaction:
             read(transaction.bucket(name))
-            await write()
+            with outside_transaction():
+                await write()
             transaction.bucket(name).set(key, b"committed")
 
     async def expect_conflict(description: str, attempt: Awaitable[None]) -> None:
@@ -96,7 +99,8 @@ async def _check_conflicts(node: TransactionsProtocol, name: str, bucket: Bucket
     with suppress(Conflict):
         async with node.transaction() as transaction:
             first = transaction.bucket(name).get("a")
-            await bucket.set_many({"a": b"new", "b": b"new"})
+            with outside_transaction():
+                await bucket.set_many({"a": b"new", "b": b"new"})
             expect("two reads in one transaction see one state", transaction.bucket(name).get("b"), first)
 
 
@@ -106,7 +110,8 @@ async def _check_retry(node: TransactionsProtocol, name: str, bucket: BucketProt
     async def append(transaction: TransactionProtocol) -> bytes:
         value = transaction.bucket(name).get("a") or b""
         if value == b"first":
-            await bucket.set("a", b"second")
+            with outside_transaction():
+                await bucket.set("a", b"second")
         transaction.bucket(name).set("a", value + b"!")
         return value
 

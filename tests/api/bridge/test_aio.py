@@ -194,7 +194,8 @@ def test_transactions_of_many_tasks(tmp_path: Path) -> None:
             with pytest.raises(huton.Conflict):
                 async with node.transaction() as transaction:
                     assert transaction.bucket("sums").get("all") == b"10"
-                    await node.bucket("sums").set("all", b"11")
+                    with huton.outside_transaction():
+                        await node.bucket("sums").set("all", b"11")
                     transaction.bucket("sums").set("all", b"12")
             assert await node.bucket("sums").get("all") == b"11"
 

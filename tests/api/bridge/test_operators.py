@@ -54,7 +54,8 @@ def test_operators_work_in_transactions_and_views(node: huton.sync.Node, codec: 
         with pytest.raises(KeyError) as not_deleted:
             del bucket["c"]
         assert (bucket["a"], "a" in bucket, "c" in bucket) == (value, True, False)
-        node.bucket(name, codec=codec)["unrelated"] = value
+        with huton.outside_transaction():
+            node.bucket(name, codec=codec)["unrelated"] = value
 
     with node.view() as view:
         viewed = view.bucket(name, codec=codec)

@@ -141,7 +141,8 @@ def test_trio_node_takes_turns_in_two_trio_runs_at_once(node: huton.sync.Node) -
     async def increment(transaction: huton.Transaction) -> None:
         attempts.append(transaction.bucket("b").increment("k"))
         if len(attempts) <= OPTIMISTIC_ATTEMPTS:
-            await received.bucket("b").increment("k")
+            with huton.outside_transaction():
+                await received.bucket("b").increment("k")
         else:
             in_turn.set()
             await trio.to_thread.run_sync(other_run_ended.wait, DEADLINE_S)

@@ -179,7 +179,8 @@ def test_transactions_of_many_threads(node: Node) -> None:
 
     def disturbed(transaction: huton.sync.Transaction) -> None:
         transaction.bucket("sums").get("all")
-        node.bucket("sums").increment("all")
+        with huton.outside_transaction():
+            node.bucket("sums").increment("all")
         transaction.bucket("sums").delete("all")
 
     with pytest.raises(TimeoutError):

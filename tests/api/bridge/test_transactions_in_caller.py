@@ -89,11 +89,13 @@ def test_a_direct_read_conflicts_and_sees_one_state(node):
 
     with pytest.raises(huton.Conflict), node.transaction() as transaction:  # the second read raises
         transaction.bucket("pair").get("a")
-        bucket.set_many({"a": b"2", "b": b"2"})
+        with huton.outside_transaction():
+            bucket.set_many({"a": b"2", "b": b"2"})
         pytest.fail(f"read {transaction.bucket('pair').get('b')} after 1")
     with pytest.raises(huton.Conflict), node.transaction() as transaction:  # the commit raises
         transaction.bucket("pair").increment("a")
-        bucket.set("a", b"7")
+        with huton.outside_transaction():
+            bucket.set("a", b"7")
 
     assert bucket.get("a") == b"7"
 

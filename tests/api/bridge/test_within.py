@@ -102,7 +102,8 @@ def test_conflict_in_a_task_group_causes_a_retry(run):
             joined = bucket.within(transaction)
             seen.append(await joined.get("a"))
             if len(seen) == 1:
-                await bucket.set_many({"a": 1, "b": 1})
+                with huton.outside_transaction():
+                    await bucket.set_many({"a": 1, "b": 1})
             async with anyio.create_task_group() as group:
                 group.start_soon(joined.get, "b")
 
@@ -117,7 +118,8 @@ def test_append_reads_nothing(run):
     async def main(node, bucket):
         async with node.transaction() as transaction:
             await bucket.within(transaction).as_deque("q").append(2)
-            await bucket.as_deque("q").append(1)
+            with huton.outside_transaction():
+                await bucket.as_deque("q").append(1)
         assert await bucket.as_deque("q").slice() == [1, 2]
 
     run(main)
@@ -129,7 +131,8 @@ def test_bucket_may_come_from_another_client_of_the_cluster(run, backend, addres
         async with APIS[backend].connect(address, request_timeout=DEADLINE_S) as other:
             async with other.transaction() as transaction:
                 await bucket.within(transaction).increment("n")
-                assert await bucket.get("n") is None
+                with huton.outside_transaction():
+                    assert await bucket.get("n") is None
             assert await bucket.get("n") == 1
 
     run(main)
@@ -296,7 +299,8 @@ def test_entry_shows_the_ttl_that_a_write_has_kept(run):
             await joined.set_many({"a": 1, "b": 1, "new": 1}, ttl="keep")
             entries = [*await joined.get_many(["a", "new"]), *await joined.scan("b")]
             assert [0 < entry.ttl <= 3600 for entry in entries] == [True, False, True]
-            await bucket.set("a", 2)  # The transaction has not read the value, so it does not conflict.
+            with huton.outside_transaction():
+                await bucket.set("a", 2)  # The transaction has not read the value, so it does not conflict.
         assert await bucket.get("a") == 1
 
     run(main)

@@ -130,7 +130,8 @@ def test_finishing_transaction_keeps_its_lease(cluster, has_conflict):
             try:
                 async with node.transaction(finishing=job) as transaction:
                     transaction.bucket("b").get("long write" if has_conflict else "other")
-                    await start_long_write(node)
+                    with huton.outside_transaction():
+                        await start_long_write(node)
             except huton.Conflict:
                 await trio.sleep(2 * LEASE_S)
                 return True

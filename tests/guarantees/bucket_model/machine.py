@@ -246,7 +246,7 @@ class Routes(RuleBasedStateMachine):
         """A transaction sees one state and commits on the latest, although a *rival* writes after one of its steps."""
         name, client = list(self.store.clients.items())[choice % len(self.store.clients)]
         steps = [(self.resolve(without_min_revision(call)), form) for call, form in steps]
-        before, attempts, failure = self.model, [], None
+        before, attempts, failure, outside = self.model, [], None, huton.outside_transaction()
 
         def body(transaction: Any) -> Iterator[Callable[[], object]]:
             attempts.append((transaction, results := []))
@@ -261,9 +261,9 @@ class Routes(RuleBasedStateMachine):
                     results.append(outcome(lambda call: normalize(call, call.on(bucket)), call))
                 else:
                     yield partial(run_within, call, form)
-                yield partial(self.store.node.bucket("other").set, "key", b"")
+                yield partial(outside(self.store.node.bucket("other").set), "key", b"")
                 if rival and len(attempts) == 1 and number == rival[0] % len(steps):
-                    yield partial(self.write, *rival[1:])
+                    yield partial(outside(self.write), *rival[1:])
             if option == "abort":
                 raise Abort
 

@@ -233,7 +233,8 @@ LOCAL = "It does not cross from the node to its program."
 def conflict(node):
     with node.transaction() as transaction:
         transaction.bucket("b").get("conflict")
-        node.bucket("b").increment("conflict")
+        with huton.outside_transaction():
+            node.bucket("b").increment("conflict")
         transaction.bucket("b").set("conflict", b"0")
 
 

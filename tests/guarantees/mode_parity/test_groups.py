@@ -99,7 +99,8 @@ def test_a_conflict_of_a_child_is_retried(loop):
 
             attempts.append(await bucket.within(transaction).get("first"))
             if len(attempts) == 1:
-                await bucket.set_many({"first": b"new", "second": b"new"})
+                with huton.outside_transaction():
+                    await bucket.set_many({"first": b"new", "second": b"new"})
             await in_group(loop, read, read)
 
         await node.transact(function)

@@ -49,7 +49,8 @@ def read(node):
 
 
 def begin(node):
-    opened.update(view=node.view(), transaction=node.transaction().__enter__())
+    with huton.outside_transaction():  # The later calls of this thread are not a part of the transaction.
+        opened.update(view=node.view(), transaction=node.transaction().__enter__())
     opened["transaction"].bucket("b").scan()
 
 

@@ -176,7 +176,8 @@ class Trial:
                 await done.wait()
             return results[0]
 
-        self._start_on_other(run)
+        with huton.outside_transaction():  # On real nodes, a task of this process plays the second member.
+            self._start_on_other(run)
         return wait
 
     def _own_sender(self) -> Callable[[Callable[[], object]], object]:

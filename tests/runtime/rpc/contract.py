@@ -23,7 +23,8 @@ def check_transactions(node: huton.sync.Node, name: str) -> None:
         assert [entry and entry.value for entry in inner.get_many(["none", "a"])] == [None, [1]]
         inner.set("b", 2)
         assert [entry.key for entry in inner.scan()] == [b"a", b"b"]
-        assert bucket.get("b") is None
+        with huton.outside_transaction():
+            assert bucket.get("b") is None
     assert bucket.get_entry("b") == huton.KeyValue(b"b", b"2", transaction.revision, transaction.revision, 1)
 
     calls = []
@@ -33,7 +34,8 @@ def check_transactions(node: huton.sync.Node, name: str) -> None:
         inner = transaction.bucket(name)
         moved = int(inner.get("b") or 0)
         if len(calls) == 1:
-            bucket.set("b", b"3")
+            with huton.outside_transaction():
+                bucket.set("b", b"3")
         inner.delete("b")
         inner.set("c", b"%d" % moved)
         return moved
@@ -43,7 +45,8 @@ def check_transactions(node: huton.sync.Node, name: str) -> None:
     with pytest.raises(huton.Conflict), node.transaction() as transaction:
         inner = transaction.bucket(name)
         inner.scan("x")
-        bucket.set("xyz", b"")
+        with huton.outside_transaction():
+            bucket.set("xyz", b"")
         inner.get("c")
         inner.get("none")
 

@@ -57,7 +57,8 @@ async def test_python_api(tmp_path: Path) -> None:
             async with servers.node.transaction() as transaction:
                 transaction.bucket("b").scan(start=KEYS[2], stop=KEYS[4])
                 transaction.bucket("b").set(KEYS[9], b"new")
-                await bucket.delete(key)
+                with huton.outside_transaction():
+                    await bucket.delete(key)
 
         await scan_and_race(KEYS[4])
         with pytest.raises(huton.Conflict):

@@ -71,6 +71,11 @@ class RpcBackend:
         return parse_address(self.connection.client.welcome.address)
 
     @property
+    def cluster_id(self) -> str | None:
+        # A node that had no cluster when this client connected has sent no id.
+        return self.connection.client.welcome.cluster_id or self.status().cluster_id
+
+    @property
     def guard(self) -> ThreadGuard:
         return self.connection.client.guard
 

@@ -423,7 +423,8 @@ def test_conflict_says_how_often_the_transaction_was_tried() -> None:
     async def program(node: Any) -> None:
         async def interrupted(transaction: Any) -> None:
             calls.append(add(transaction))
-            await node.bucket("b").increment("n")
+            with huton.outside_transaction():
+                await node.bucket("b").increment("n")
 
         with pytest.raises(huton.Conflict, match=r"nothing was written \(tried 50 times\)$") as caught:
             await node.transact(interrupted)
