@@ -60,6 +60,7 @@ from huton._api.bridge.closable import pickle_as_calls
 from huton._api.bridge.forks import NodeLoop, pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import Loop, enter_block
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.deques import StoredDeque
@@ -528,11 +529,12 @@ class Node(AsyncClosable):
             codec, type: see ``bucket``.
 
         Raises:
-            InvalidRequest: an argument is invalid.
+            InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
             NotUpgraded: a member runs an older version.
         """
+        refuse_bypass(self._inner._backend)
         return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
 
     @overload
@@ -712,6 +714,9 @@ class Node(AsyncClosable):
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
         transaction. Callers that keep conflicting on a key take turns, across all processes.
 
+        The function can use buckets, queues and tasks of this cluster only through the transaction; see
+        ``Transaction``.
+
         A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
         their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
         attempt, up to 10 seconds. Writes that do not read the key, ``transaction``, and Redis and HTTP clients never
@@ -726,7 +731,7 @@ class Node(AsyncClosable):
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
-            InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
+            InvalidRequest: the call is nested in another transaction, or *function* is a generator function.
             LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
@@ -872,6 +877,8 @@ class Bucket:
     Each method lists only its specific errors. In addition, every write can raise ``InvalidRequest``, ``NoLeader`` or
     ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
     with a size limit, a write can raise ``ValueTooLarge``.
+
+    Inside a transaction, reads and writes raise ``InvalidRequest`` unless they go through ``within``.
 
     Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
@@ -1578,6 +1585,11 @@ class Transaction:
     commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
     nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
+    In the block, and in the tasks that it starts, a call through an ordinary bucket, collection, queue or task of the
+    same cluster raises ``InvalidRequest``. So do ``Node.publish`` and a further transaction. To make such a call on
+    purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
+    and Django's cache work as usual, and are not a part of the transaction.
+
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
     """
@@ -1710,18 +1722,24 @@ class Transaction:
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
+        self._inner._end_scope()
         with suppress(Closed, WrongProcess):
             self._loop.run_sync(self._inner.close)
 
     async def __aenter__(self) -> Transaction:
+        self._inner._refuse_nesting()
         await call(self._loop, enter_block, self._inner)
+        self._inner._begin_scope()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            await commit(self._inner, self._loop)
+        try:
+            if error is None:
+                await commit(self._inner, self._loop)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 
@@ -2190,6 +2208,7 @@ class Queue(Generic[V]):
     tries and moves to the dead-letter list.
 
     All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    Inside a transaction they raise ``InvalidRequest``: use ``Transaction.queue`` there.
     """
 
     def __init__(self, inner: inner_queue.Queue[V], loop: Loop) -> None:
@@ -2251,6 +2270,7 @@ class Queue(Generic[V]):
         Raises:
             NoLeader, Overloaded: the timeout has passed, and the cluster cannot confirm that no job is ready.
         """
+        self._inner._checked_backend()
         job = await call(self._loop, partial(self._inner.take, timeout=timeout))
         return None if job is None else Job(job, self._loop)
 

@@ -21,6 +21,7 @@ from huton._api.bridge.queue_threads import ThreadJobBlock, work_in_threads
 from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
 from huton._api.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton._api.bridge.trio_thread import Loop, enter_block
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.access import BlockingAccess
