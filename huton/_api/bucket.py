@@ -555,7 +555,7 @@ class Bucket:
         checked = key_bytes(prefix)
         # Only the backend of a node can open a watch, and the mirror starts its task after that.
         backend = cast("NodeBackend", self._backend)
-        return Mirror(self.watch(checked), checked, max_bytes, backend)
+        return Mirror(self.watch(checked), self._name, checked, max_bytes, backend)
 
     # ------------------------------------------------------------------ caching
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from huton._api.arguments import Key, bound_bytes, check_flag, key_bytes
 from huton._runtime.backend.interface import Backend, Reader
+from huton._runtime.backend.transactions.transaction_buffer import PageScan
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import check_limit, check_range
@@ -98,7 +99,7 @@ def read_page_local(reader: Reader, query: PageQuery) -> Page:
 
 
 def _as_scan(query: PageQuery, limit: int) -> ScanQuery:
-    return ScanQuery(query.bucket, query.prefix, query.start, query.stop, limit, query.reverse)
+    return PageScan(query.bucket, query.prefix, query.start, query.stop, limit, query.reverse)
 
 
 def _as_page(query: PageQuery, entries: list[KeyValue], limit: int) -> Page:

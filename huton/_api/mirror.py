@@ -24,7 +24,8 @@ from huton._util.public import public
 from huton._util.signatures import MIRROR_BYTES_MAX, KeyT
 from huton._util.system.forks import real_pid
 from huton._util.system.loggers import get_logger
-from huton.core.kv.limits import check_revision, describe_value, to_builtin
+from huton.core.kv.limits import INTEGER_MAX, KEYS_MAX, check_revision, describe_value, to_builtin
+from huton.core.kv.queries import ChangesQuery, TransactionQuery
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
@@ -105,11 +106,12 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
-    def __init__(self, watch: Watch, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
+    def __init__(self, watch: Watch, bucket: bytes, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
         self._max_bytes = to_builtin(max_bytes)
         if type(self._max_bytes) is not int or self._max_bytes <= 0:
             raise InvalidRequest(f"max_bytes is {describe_value(self._max_bytes)}: expected a positive integer")
         self._watch = watch
+        self._bucket = bucket
         self._prefix = prefix
         self._backend = backend
         self._coder: Coder[V, KeyT] = make_coder(None)
@@ -224,17 +226,58 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     # ------------------------------------------------------------------ following the watch
 
-    async def wait(self, revision: int) -> None:
-        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+    async def wait(self, revision: int | None = None) -> None:
+        """Wait until the mirror includes every write that was acknowledged, on any node, before this call.
 
-        If that write changed no key of the mirror, this can take a few seconds.
+        Args:
+            revision: wait only for the writes up to this revision, and do not contact the leader. If that write changed
+                no key of the mirror, this can take a few seconds.
+
+        Raises:
+            InvalidRequest: *revision* is 0, which a write returns inside a transaction.
+            NoLeader, Overloaded: there is no *revision*, and the cluster cannot serve a linearizable read.
         """
-        revision = check_revision(revision)
+        if revision is None:
+            await self._catch_up()
+        elif (revision := check_revision(revision)) == 0:
+            raise InvalidRequest(
+                "0 is not the revision of a write; inside a transaction, a write has none yet: "
+                "call wait() without an argument after the transaction"
+            )
+        else:
+            await self._wait_for(revision)
+
+    async def _wait_for(self, revision: int) -> None:
         await trio.lowlevel.checkpoint()
         self._slots()
         while self._revision < revision or self._rollbacks != self._backend.held_leases.rollbacks:
             await self._waiters.park()
             self._slots()
+
+    async def _catch_up(self) -> None:
+        self._slots()
+        (goal, _), _, _ = await self._backend.query(TransactionQuery())
+        await self._wait_for(0)
+        while (since := self._revision) < goal:
+            # The watch reports the writes to other keys only every few seconds.
+            if await self._may_have_changed(since):
+                await self._wait_for(since + 1)
+            elif self._revision == since:
+                self._revision = goal
+                self._waiters.unpark_all()
+        self._slots()
+
+    async def _may_have_changed(self, since: int) -> bool:
+        """Return False if no key of the mirror has changed between the revision *since* and a linearizable read."""
+        backend, query = self._backend, ChangesQuery(since, INTEGER_MAX, KEYS_MAX)
+        try:
+            # A node in this process has just made that read, and lists its changes only through ``query_at``.
+            _, _, keys = await backend.query(query) if backend.is_remote else backend.query_at(query, since)
+        except InvalidRequest:  # The member runs an older version.
+            return True
+        return keys is None or any(
+            bucket == self._bucket and (not key or key.startswith(self._prefix)) for bucket, key in keys
+        )
 
     def close(self) -> None:
         """Close the mirror and free its contents. Idempotent."""
@@ -294,7 +337,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
                 "bytes: use a longer prefix, or raise max_bytes"
             )
         if batch.complete:
-            self._contents, self._incoming, self._revision = contents, None, batch.revision
+            # An empty batch can report an older revision than ``_catch_up`` has confirmed.
+            revision = batch.revision if self._incoming else max(self._revision, batch.revision)
+            self._contents, self._incoming, self._revision = contents, None, revision
             self._waiters.unpark_all()
         return batch.complete
 

@@ -522,7 +522,8 @@ class Node:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
-        transaction. Callers that keep conflicting on a key take turns, across all processes.
+        transaction. An attempt is repeated even if the function has caught the ``Conflict``, or has raised another
+        ``Exception`` since. Callers that keep conflicting on a key take turns, across all processes.
 
         The function can use buckets, queues and tasks of this cluster only through the transaction; see
         ``Transaction``.

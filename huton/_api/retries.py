@@ -69,7 +69,7 @@ async def run_with_retries(
         while True:
             try:
                 async with retry_policy.new_attempt(holding, finishing) as transaction:
-                    return await call_async(function, transaction, *args)
+                    return await call_async(transaction._buffer, function, transaction, *args)
             except Conflict as conflict:
                 await retry_policy.wait_before_retry(conflict)
     finally:

@@ -42,8 +42,8 @@ class TransactionBucket(BucketView):
     then, a key that the transaction itself has set has revision 0.
 
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
-    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
+    client inserts a key there. A transaction can read at most 250,000 keys. A change of only a key's TTL causes a
+    conflict if the transaction has read that TTL, with ``ttl``, ``persist`` or the attribute ``ttl`` of an entry.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
     nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.

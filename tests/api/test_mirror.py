@@ -176,7 +176,7 @@ async def scripted_mirror() -> AsyncIterator[tuple[Mirror[bytes, bytes], Scripte
     watch.sender.send_nowait(Batch(5, (Change("set", b"old", b"1"),), reset=True))
     async with trio.open_nursery() as nursery:
         backend: Any = SimpleNamespace(start_soon=nursery.start_soon, held_leases=HeldLeases())
-        async with Mirror(watch, b"", 10_000, backend) as mirror:
+        async with Mirror(watch, b"b", b"", 10_000, backend) as mirror:
             yield mirror, watch
 
 

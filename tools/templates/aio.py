@@ -213,7 +213,7 @@ class Node(SameRepr):
                 loop, cancelling = pin_to_process(self._loop), current_task().cancelling()
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(function, transaction, *args)
+                        return await call_async(transaction._inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
                     undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)

@@ -101,7 +101,7 @@ class Node:
                 loop = pin_to_process(self._loop)
                 try:
                     with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return cast("V", call_blocking(function, transaction, *args))
+                        return cast("V", call_blocking(transaction._inner._buffer, function, transaction, *args))
                 except Conflict as conflict:
                     call(self._loop, None, retry_policy.wait_before_retry, conflict)
         finally:

@@ -52,7 +52,7 @@ class Draft(Transaction):
     def __init__(self, parent: Transaction, results: dict[Query[Any], Any]) -> None:
         super().__init__(cast("TransactionBackend", _Fetched(results, parent._buffer.value_bytes_max)))
         self.parent = parent
-        self._buffer.is_open = True
+        self._buffer.is_open, self._buffer.tracks_ttls = True, False
 
 
 class _NotFetched(Exception):

@@ -16,8 +16,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import attrs
 
@@ -27,6 +28,7 @@ from huton._runtime.backend.leases.job_ledger import REFUSED_REASON, Lease
 from huton._runtime.backend.submit import require_version, submit, submit_transaction, supports_transactions
 from huton._runtime.backend.transactions.pending_operations import Elements, PendingOperations
 from huton._runtime.backend.transactions.read_set import ReadSet
+from huton._runtime.backend.transactions.tracked_entries import track
 from huton.core.kv.commands import (
     KEYS_MAX,
     Clear,
@@ -37,9 +39,9 @@ from huton.core.kv.commands import (
     TransactionCommand,
     check_value,
 )
-from huton.core.kv.conditions import AtRevision, RangeUnchanged
+from huton.core.kv.conditions import AtRevision, ExpiryIs, RangeUnchanged
 from huton.core.kv.coordination.turns import Subject
-from huton.core.kv.keyspace import prefix_end
+from huton.core.kv.keyspace import prefix_end, remaining_ns
 from huton.core.kv.limits import V9_KEYS_MAX
 from huton.core.kv.machine import KeyValue
 from huton.core.kv.preview import Preview
@@ -59,7 +61,8 @@ from huton.core.kv.queries import (
 from huton.core.kv.queues.commands import ChangeLimits, PutJobs, QueueOperation, SettleJobs, Settlement
 from huton.core.kv.queues.fields import BATCH_JOBS_MAX
 from huton.core.kv.queues.limit_changes import LimitChange
-from huton.core.kv.results import CommandResult, FailureResult, SettleResult
+from huton.core.kv.results import CommandResult, FailureResult, GetResult, SettleResult
+from huton.core.kv.values.keys import Get
 from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
 
 R = TypeVar("R")
@@ -77,6 +80,15 @@ CHANGES_MIN: int = 64
 Each read raises the limit by about two changes. If more changes have occurred than the limit allows, the transaction
 does not scan them, and instead checks each key and range that it has read.
 """
+
+EXPIRIES_MAX: Final = 1_000
+"""The most keys whose expiry times one query fetches."""
+
+_Condition: TypeAlias = AtRevision | ExpiryIs | RangeUnchanged
+
+
+class PageScan(ScanQuery, frozen=True, tag=3):
+    """A ``ScanQuery`` whose caller uses no TTLs. It has the same encoding."""
 
 
 @attrs.frozen
@@ -101,7 +113,10 @@ class TransactionBuffer:
         changed: the key or range whose change caused a ``Conflict``, if any.
         call_count: increases with each write and each plain read. Suspended ``Steps`` are then out of date.
         block_number: increases each time the transaction is entered again.
+        tracks_ttls: whether the TTLs of the entries that ``read`` returns count as read once they are accessed.
     """
+
+    tracks_ttls = True
 
     def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
         self._backend = backend
@@ -115,8 +130,12 @@ class TransactionBuffer:
         self.revision: int | None = None
         self.is_open = self._has_ended = False
         self.changed: Subject | None = None
-        # A point at which all reads so far were valid.
+        self._unmet: _Condition | None = None
+        # A point at which all reads so far were valid, except those of TTLs.
         self._read_point: ReadPoint = (0, 0)
+        self._last_read_revision = 0
+        # The conditions on the TTLs that were read, each with a revision at which it held. Any thread may add one.
+        self._ttl_conditions: dict[AtRevision | ExpiryIs, int] = {}
         self._conditions: list[AtRevision | RangeUnchanged] = []
         # The conditions on single keys, by bucket and key.
         self._key_conditions: dict[tuple[bytes, bytes], AtRevision] = {}
@@ -207,7 +226,14 @@ class TransactionBuffer:
             LockLost, LeaseLost: the fencing lock, or the lease of a job, is no longer held.
             RequestError: as for every write.
         """
-        if not self._write_count or not self.is_open:
+        if not self.is_open:
+            return
+        if not self._write_count:
+            # If the TTLs are not from the state of the other reads, find a state in which all results hold.
+            if any(revision != self._read_point[0] for revision in self._ttl_conditions.copy().values()):
+                conditions = self._all_conditions()
+                if (unmet := (await self._backend.query(TransactionQuery(conditions)))[1]) is not None:
+                    raise self._conflict(conditions[unmet])
             return
         self.close()
         versions = [operation.since for operation in (*self._pending, *self._queue_operations)]
@@ -236,7 +262,7 @@ class TransactionBuffer:
                 ledger.on_change()
 
     async def _submit(self) -> None:
-        conditions = tuple(self._conditions)
+        conditions = self._all_conditions()
         fence_condition = self._fences()
         result = await submit_transaction(
             self._backend, TransactionCommand((*conditions, *fence_condition), self._operations())
@@ -249,6 +275,12 @@ class TransactionBuffer:
                 self._finishing.lose(REFUSED_REASON)
             raise lock_lost_error(unmet)
         self.revision = result.revision
+
+    def _all_conditions(self) -> tuple[_Condition, ...]:
+        conditions = (*self._conditions, *self._ttl_conditions.copy())
+        if len(conditions) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can read at most {KEYS_MAX} keys; each TTL that it reads counts too")
+        return conditions
 
     def _fences(self) -> list[Fence]:
         """Return the conditions for *holding* and for the job to finish, in this order."""
@@ -283,10 +315,16 @@ class TransactionBuffer:
     def _written_keys(self, bucket: bytes) -> list[bytes]:
         return [*self._writes.get(bucket, ()), *self._pending.keys(bucket)]
 
-    def _conflict(self, unmet: AtRevision | RangeUnchanged) -> Conflict:
+    def _conflict(self, unmet: _Condition) -> Conflict:
         """Record that the condition *unmet* no longer holds, and return the error to raise."""
         self.changed = self._scans[unmet] if isinstance(unmet, RangeUnchanged) else (unmet.bucket, unmet.key)
+        self._unmet = unmet
         return _conflict_error(unmet)
+
+    def check_conflict(self) -> None:
+        """Raise ``Conflict`` again if a read has raised it."""
+        if self._unmet is not None:
+            raise _conflict_error(self._unmet)
 
     # ------------------------------------------------------------------ reads
 
@@ -307,8 +345,15 @@ class TransactionBuffer:
             return value
 
     def query_local(self, query: Query[R]) -> R:
-        """Run ``evaluate`` without await."""
-        return self.run(self.evaluate(query))
+        """Run ``read`` without await."""
+        return self.run(self.read(query))
+
+    def read(self, query: Query[R]) -> Steps[R]:
+        """Like ``evaluate``, for a caller that may access the TTLs of the entries."""
+        result: Any = yield from self.evaluate(query)  # Any: mypy does not infer R from the class of the query
+        if self.tracks_ttls and isinstance(query, (EntriesQuery, ScanQuery)) and not isinstance(query, PageScan):
+            result = yield from self._track_ttls(query.bucket, result)
+        return result
 
     def evaluate(self, query: Query[R]) -> Steps[R]:
         """Evaluate *query* as part of the transaction. The result includes the transaction's own writes.
@@ -411,7 +456,44 @@ class TransactionBuffer:
         if pending is not None and pending.keep_ttl:
             yield from self._get_stored(bucket, (key,))
         (entry,) = yield from self.get(bucket, (key,))
+        if self.tracks_ttls:
+            (entry,) = yield from self._track_ttls(bucket, [entry])
         return None if entry is None else entry.ttl
+
+    def _track_ttls(self, bucket: bytes, entries: list[KeyValue | None]) -> Steps[list[KeyValue | None]]:
+        """Make the *entries* of the last read add a condition when their TTL is accessed, if that is the stored TTL.
+
+        The condition needs the exact expiry time. An entry has only the remaining time, so that takes a further query.
+        """
+        revision, note, writes = self._last_read_revision, self._ttl_conditions.setdefault, self._writes.get(bucket, {})
+        unknown: list[tuple[int, KeyValue]] = []
+        for position, entry in enumerate(() if bucket in self._cleared else entries):
+            if entry is None or (bucket, entry.key) in self._new_ttls:
+                continue
+            if (put := writes.get(entry.key)) is not None and not put.keep_ttl:
+                continue
+            if entry.ttl != inf or put is not None or self._pending.has_key(bucket, entry.key):
+                unknown.append((position, entry))
+            else:
+                entries[position] = track(entry, partial(note, ExpiryIs(bucket, entry.key, 0), revision))
+        for first in range(0, len(unknown), EXPIRIES_MAX):
+            part = unknown[first : first + EXPIRIES_MAX]
+            get = Get(bucket, tuple([entry.key for _, entry in part]), values=False)
+            preview = yield from self._query_at(PreviewQuery(bucket, get.keys[0], (get,), 1), (revision, 0))
+            (latest, cluster_time), (result,) = preview.read_point, preview.results
+            assert isinstance(result, GetResult)
+            for (position, entry), found in zip(part, result.found, strict=True):
+                key, current = entry.key, entry
+                # The TTL may have changed between the queries, so it must not be older than the expiry time.
+                if key in writes or self._pending.has_key(bucket, key):
+                    self._stored_ttls.pop((bucket, key), None)
+                    yield from self._fetch_kept_ttls(bucket, (key,))
+                    current = (yield from self._with_own_writes(bucket, (key,), {}))[0] or entry
+                elif latest != revision and found is not None:  # A write has just updated the cluster time.
+                    current = attrs.evolve(entry, ttl=remaining_ns(found.expiry, cluster_time) / 1e9 or inf)
+                condition = AtRevision(bucket, key, (0,)) if found is None else ExpiryIs(bucket, key, found.expiry)
+                entries[position] = track(current, partial(note, condition, latest))
+        return entries
 
     def _fetch_kept_ttls(self, bucket: bytes, keys: Sequence[bytes]) -> Steps[None]:
         """Fetch the stored TTLs that the buffered writes of *keys* keep. The keys do not count as read."""
@@ -494,6 +576,7 @@ class TransactionBuffer:
     def _read(self, query: EntriesQuery | ScanQuery) -> Steps[tuple[Sequence[KeyValue | None], ReadPoint]]:
         """Return the stored entries that *query* selects, and the revision and time at which they were read."""
         now, _, entries = yield from self._query_at(TransactionQuery(query=query), self._read_point)
+        self._last_read_revision = now[0]
         return entries, now
 
     def _query_at(self, query: Query[R], since: ReadPoint) -> Steps[R]:
@@ -704,7 +787,7 @@ def build_operations(writes: Mapping[bytes, Mapping[bytes, PendingPut | None]]) 
             yield SetWithOptions(bucket, tuple(items), ttl, keep_ttl)
 
 
-def _conflict_error(condition: AtRevision | RangeUnchanged) -> Conflict:
+def _conflict_error(condition: _Condition) -> Conflict:
     subject = (
         f"the key range from {condition.start!r}" if isinstance(condition, RangeUnchanged) else repr(condition.key)
     )

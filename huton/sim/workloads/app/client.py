@@ -441,14 +441,11 @@ class _Operation:
         self, calls: list[Call], found: list[object], stores: list[StoreModel], *, is_commit: bool
     ) -> None:
         """Check that the results *found* so far are those of *calls* on one of *stores*, and apply the calls to it."""
-        history, first = self._history, self._process.points[0]
-        # A change of a TTL causes no conflict, so a TTL that the transaction has read may be outdated.
-        with_ttls = history.position(first.revision) == history.position(stores[-1].revision)
         expected: list[object] = []
         for store in stores:
             buckets = {name: TransactionModel(store, name) for name in BUCKETS}
             expected = [call_in_transaction(call, buckets[call.bucket]) for call in calls[: len(found)]]
-            if all(map(partial(_equal_in_transaction, with_ttls=with_ttls), calls, found, expected)):
+            if all(map(_equal_in_transaction, calls, found, expected)):
                 for bucket in buckets.values() if is_commit else ():
                     bucket.commit()
                 return
@@ -489,10 +486,10 @@ def call_in_transaction(call: Call, bucket: object) -> object:
         return Failed(error.code)
 
 
-def _equal_in_transaction(call: Call, found: object, expected: object, *, with_ttls: bool) -> bool:
+def _equal_in_transaction(call: Call, found: object, expected: object) -> bool:
     if call.method == "ttl":
-        return (found is None) == (expected is None) and (not with_ttls or (found == inf) == (expected == inf))
-    return found == expected or (call.method == "persist" and not with_ttls)
+        return (found is None) == (expected is None) and (found == inf) == (expected == inf)
+    return found == expected
 
 
 def equal_with_ttls(found: object, expected: object) -> bool:
