@@ -712,7 +712,8 @@ class Node(AsyncClosable):
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
-        transaction. Callers that keep conflicting on a key take turns, across all processes.
+        transaction. An attempt is repeated even if the function has caught the ``Conflict``, or has raised another
+        ``Exception`` since. Callers that keep conflicting on a key take turns, across all processes.
 
         The function can use buckets, queues and tasks of this cluster only through the transaction; see
         ``Transaction``.
@@ -742,7 +743,7 @@ class Node(AsyncClosable):
                 loop, cancelling = (pin_to_process(self._loop), current_task().cancelling())
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(function, transaction, *args)
+                        return await call_async(transaction._inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
                     undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -1751,8 +1752,8 @@ class TransactionBucket(BucketView):
     then, a key that the transaction itself has set has revision 0.
 
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
-    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
+    client inserts a key there. A transaction can read at most 250,000 keys. A change of only a key's TTL causes a
+    conflict if the transaction has read that TTL, with ``ttl``, ``persist`` or the attribute ``ttl`` of an entry.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
     nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
@@ -2117,10 +2118,16 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         mirror._inner._with_coder(coder)
         return mirror
 
-    async def wait(self, revision: int) -> None:
-        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+    async def wait(self, revision: int | None = None) -> None:
+        """Wait until the mirror includes every write that was acknowledged, on any node, before this call.
 
-        If that write changed no key of the mirror, this can take a few seconds.
+        Args:
+            revision: wait only for the writes up to this revision, and do not contact the leader. If that write changed
+                no key of the mirror, this can take a few seconds.
+
+        Raises:
+            InvalidRequest: *revision* is 0, which a write returns inside a transaction.
+            NoLeader, Overloaded: there is no *revision*, and the cluster cannot serve a linearizable read.
         """
         return await call(self._loop, self._inner.wait, revision)
 
