@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from huton._util.system.forks import register_at_fork
 from huton._util.system.loggers import is_in_log_handler
@@ -83,12 +83,12 @@ def is_in_transaction(backend: object) -> bool:
     return False
 
 
-def _is_same_cluster(own: Any, other: object) -> bool:  # Any: a ``NodeBackend``
+def _is_same_cluster(own: object, other: object) -> bool:
     """Return whether *other* is a node's backend, and belongs to the cluster of *own*."""
     if other is own:
         return True
     cluster_id = getattr(other, "cluster_id", None)  # A transaction, or a stand-in for one call, has none.
-    return cluster_id is not None and cluster_id == own.cluster_id
+    return cluster_id is not None and cluster_id == getattr(own, "cluster_id", None)
 
 
 def refuse_bypass(backend: object, message: str = BYPASS_MESSAGE) -> None:

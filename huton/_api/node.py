@@ -492,7 +492,7 @@ class Node:
             finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
                 and the block raises ``LeaseLost``.
         """
-        return Transaction(self._backend, holding, finishing=finishing)
+        return Transaction(self._backend, holding, finishing=finishing, has_scope=True)
 
     @overload
     async def transact(

@@ -103,7 +103,7 @@ class RetryPolicy:
 
     def new_attempt(self, holding: FencingToken | None, finishing: object) -> Transaction:
         """Return the transaction for the next attempt. Any thread may call this method."""
-        return Transaction(self._backend, holding, self._new_buffer, finishing)
+        return Transaction(self._backend, holding, self._new_buffer, finishing, has_scope=True)
 
     def _new_buffer(self, backend: TransactionBackend, fence_condition: Fence | None) -> _Attempt:
         self._attempt = _Attempt(backend, fence_condition, self)

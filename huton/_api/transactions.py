@@ -64,7 +64,7 @@ class Transaction:
         new_buffer: Callable[[TransactionBackend, Fence | None], TransactionBuffer] = TransactionBuffer,
         finishing: object = None,
         *,
-        has_scope: bool = True,  # False in the simulator, whose coroutines all share one context.
+        has_scope: bool = False,  # The coroutines of the simulator all share one context, so they have none.
     ) -> None:
         self._has_scope = has_scope
         self._scope: Scope | None = None

@@ -196,7 +196,7 @@ class Node(SameRepr):
         return Queue(queue(**forwarded), self._loop)
 
     def transaction(self, *, holding: FencingToken | None, finishing: Job[Any] | None) -> Transaction:
-        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing, has_scope=True)
         return Transaction(inner, pin_to_process(self._loop))
 
     async def transact(

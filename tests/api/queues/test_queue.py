@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from trio.testing import assert_checkpoints
 
+import huton
 from huton import InvalidRequest, StorageFull
 from huton._runtime.backend.blocking import on_discard
 from huton.core.kv.commands import TransactionCommand, decode_result, encode_command
@@ -97,7 +98,8 @@ async def test_a_transaction_adds_jobs_with_the_options_of_a_plain_put(cluster):
         inside.put("options", delay=5, priority=3, key="k")
         inside.put_many(["options"], delay=5, priority=3)
         inside.put_many([])
-        assert (inside.name, (await queue.counts()).added) == ("q", 0)
+        with huton.outside_transaction():
+            assert (inside.name, (await queue.counts()).added) == ("q", 0)
 
     jobs = [await queue.get(id) for id in (1, 2, 3, 4)]
     assert [(job.value, job.state, job.priority, job.key, job.tries) for job in jobs] == [

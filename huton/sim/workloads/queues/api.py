@@ -95,7 +95,7 @@ class ApiUser(QueueUser):
             )
             return
         with suppress(Conflict):
-            async with Transaction(self._backend, has_scope=False) as transaction:
+            async with Transaction(self._backend) as transaction:
                 orders = transaction.bucket(FENCED_BUCKET)
                 orders.set(b"order", self._label + (orders.get(b"order") or b"")[:4])
                 command = self._put_in(transaction)
@@ -201,7 +201,7 @@ class ApiUser(QueueUser):
         self._expect("a fenced write", expected if expected in sent else sent, expected)
 
     async def _finish_in_transaction(self, job: SimJob) -> None:
-        async with Transaction(self._backend, finishing=job, has_scope=False) as transaction:
+        async with Transaction(self._backend, finishing=job) as transaction:
             # Unlike a read, this write cannot conflict, so only the job's lease protects it.
             transaction.bucket(EFFECTS_BUCKET).set(b"%d" % job.id, b"1")
             if self._draw(4) == 0 and not self._is_full(self._name):
