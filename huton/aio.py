@@ -681,7 +681,7 @@ class Node(AsyncClosable):
             finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
                 and the block raises ``LeaseLost``.
         """
-        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing, has_scope=True)
         return Transaction(inner, pin_to_process(self._loop))
 
     @overload
