@@ -258,7 +258,7 @@ EAGER_MODULES: Final = (
 )
 """The modules from which ``huton.sync`` imports at once. It imports the others when it first needs one of them."""
 
-BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror")
+BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror", "Node.view")
 """The methods that are not async, but get a *timeout* in ``huton.sync``, because they or their iterators block."""
 
 WITHOUT_TIMEOUT: Final = ("work",)
@@ -502,6 +502,7 @@ def global_uses(node: ast.AST, names: set[str]) -> Iterator[ast.Name]:
 def sync_return_type(annotation: str) -> str:
     """Return the counterpart in ``huton.sync`` of the return type *annotation*."""
     annotation = re.sub(r"^AsyncGenerator\[(.*)\]$", r"Generator[\1, None]", annotation)
+    annotation = re.sub(r"^AbstractAsyncContextManager\[(.*)\]$", r"\1", annotation)
     return annotation.replace("AsyncIterator[", "Iterator[")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 
 import trio
@@ -22,7 +23,7 @@ from huton._api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton._api.retries import RetryPolicy, run_with_retries
 from huton._api.subscriptions import Subscription
 from huton._api.transactions import Transaction
-from huton._api.views import View
+from huton._api.views import UnopenedView, View
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import NodeBackend
@@ -36,7 +37,7 @@ from huton.config import Address
 from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.coordination.semaphores import PERMITS_MAX
 from huton.core.kv.limits import check_integer, check_label, check_lock_name
-from huton.core.kv.queries import BucketsQuery
+from huton.core.kv.queries import BucketsQuery, TransactionQuery
 from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.results import CallResult
 
@@ -195,11 +196,21 @@ class Node:
         """
         return await self._backend.query(BucketsQuery())
 
-    def view(self) -> View:
-        """Return a read-only snapshot of this node's local copy, which may be stale. Use it as a context manager.
+    def view(self) -> AbstractAsyncContextManager[View]:
+        """Return a read-only snapshot of all data. Enter it with ``async with``.
 
-        For an up-to-date view, call ``await node.wait_ready()`` first. The view then includes every write that
-        returned, on any node, before you called ``wait_ready``.
+        Opening the view is a linearizable read, so it includes every write that returned, on any node, before that.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served, or 64 views are already open on this node.
+            Closed: the node is closed.
+        """
+        return UnopenedView(self._catch_up, self.view_local)
+
+    def view_local(self) -> View:
+        """Like ``view``, but take the snapshot at once, of this node's local copy, which may be stale.
+
+        Use it in a plain ``with`` block.
 
         Raises:
             NoLeader: this node does not belong to a cluster yet.
@@ -207,6 +218,10 @@ class Node:
             Closed: the node is closed.
         """
         return View(self._backend.new_snapshot())
+
+    async def _catch_up(self) -> None:
+        """Complete a linearizable read, so that later local reads have all writes from before this call."""
+        await self._backend.query(TransactionQuery())
 
     def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.

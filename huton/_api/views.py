@@ -1,12 +1,13 @@
-"""Views: read-only snapshots of a node's local state.
+"""Views: read-only snapshots of a node's state.
 
 ``huton._runtime.node.read_snapshots`` describes the cost of keeping a view open.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, Protocol, TypeVar, overload
 from weakref import finalize
 
 from huton._api.arguments import check_error
@@ -23,16 +24,18 @@ from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.queries import BucketsQuery
 from huton.core.statemachine import StateReader
 
-__all__ = ["BucketView", "View"]
+__all__ = ["BucketView", "UnopenedView", "View"]
 
 V = TypeVar("V")
+
+VIEW_USAGE: Final = "write `async with node.view() as view`, or `with node.view_local() as view` if stale data will do"
 
 
 @public("huton")
 @closes_on_interrupt
 @protected_methods
 class View:
-    """A read-only snapshot of this node's local copy, used as a context manager. Returned by ``Node.view``.
+    """A read-only snapshot of all data, used as a context manager. Returned by ``Node.view`` and ``view_local``.
 
     Reads need no await. Later writes do not affect the view, so it stays consistent across many reads. A view that is
     no longer referenced is closed.
@@ -137,6 +140,52 @@ class View:
     ) -> Literal[False]:
         self.close()
         return False
+
+
+class _Closable(Protocol):
+    def close(self) -> None: ...
+
+
+C = TypeVar("C", bound=_Closable)
+
+
+@closes_on_interrupt
+@protected_methods
+class UnopenedView(Generic[C]):
+    """The result of ``Node.view`` on trio and asyncio. Its block awaits *catch_up*, and then calls *open_local*."""
+
+    def __init__(self, catch_up: Callable[[], Awaitable[object]], open_local: Callable[[], C]) -> None:
+        self._catch_up = catch_up
+        self._open_local = open_local
+        self._view: C | None = None
+
+    def close(self) -> None:
+        view, self._view = self._view, None
+        if view is not None:
+            view.close()
+
+    async def __aenter__(self) -> C:
+        self.close()
+        await self._catch_up()
+        self._view = self._open_local()
+        return self._view
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+    if not TYPE_CHECKING:  # Type checkers must still report these mistakes.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise AttributeError(f"this view is not open, and has no attribute {name!r}: {VIEW_USAGE}")
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError(f"a view must wait for the cluster: {VIEW_USAGE}")
+
+        def __exit__(self, *exc_info: object) -> None:
+            """Do nothing. Without this method, a plain ``with`` would fail before ``__enter__`` explains why."""
 
 
 class _ViewReader:

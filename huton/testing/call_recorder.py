@@ -75,7 +75,7 @@ IGNORED_METHODS: Final = (
 BUFFERED_CLASSES: Final = re.compile(r"Transaction.|View|Iterator|AsyncMap")
 """Matches the classes whose methods mostly work on data that an earlier call fetched. No fault is aimed at them."""
 
-LOCAL_READS: Final = re.compile(r"_local$|Mirror\.|\.view$")
+LOCAL_READS: Final = re.compile(r"_local$|Mirror\.(?!wait)")
 """Matches the qualified names of the methods that read a member's own copy of the data."""
 
 INTERNAL_PACKAGES: Final = frozenset(("huton", "trio", "outcome", *sys.stdlib_module_names))

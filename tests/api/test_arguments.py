@@ -171,7 +171,7 @@ def open_target(node: huton.sync.Node, kind: str) -> Iterator[Any]:
             method = f"as_{HANDLE.findall(kind)[0].lower()}"
             fill_collection(getattr(node.bucket("handles"), method)(method))
         if "View" in kind:
-            found = stack.enter_context(node.view())
+            found = stack.enter_context(node.view_local())
         elif "Transaction" in kind:
             found = stack.enter_context(node.transaction())
         elif kind == "Lock":

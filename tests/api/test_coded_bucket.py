@@ -27,7 +27,7 @@ async def test_str_keys_are_encoded_as_utf_8(tmp_path: Path) -> None:
         assert await bucket.get("zoë".encode()) == bucket.get_local("zoë") == b"3"
         assert [entry.key for entry in await bucket.scan("z", start="zed", stop="zz")] == [b"zed", "zoë".encode()]
         assert [entry.key for entry in bucket.scan_local("z", limit=1)] == [b"zed"]
-        with node.view() as view:
+        async with node.view() as view:
             assert [entry and entry.value for entry in view.bucket("büro").get_many(["ana", b"zed"])] == [b"a", b"z"]
             assert [entry.key for entry in view.bucket("büro").scan("zo")] == ["zoë".encode()]
         assert await node.buckets() == ["büro".encode()]
@@ -47,7 +47,7 @@ async def test_get_returns_default_only_for_missing_keys(tmp_path: Path) -> None
         assert await plain.get("empty", b"none") == plain.get_local("empty", b"none") == b""
         assert await coded.get("x", [1]) == coded.get_local("x", [1]) == [1]
         assert [await coded.get("null", 1), coded.get_local("null", 1)] == [None, None]
-        with node.view() as view:
+        async with node.view() as view:
             assert [view.bucket("plain").get(key, 7) for key in ("x", "empty")] == [7, b""]
 
 

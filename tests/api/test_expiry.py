@@ -53,7 +53,7 @@ async def test_entries_report_their_remaining_ttl(tmp_path: Path) -> None:
         assert first is not None
         await until(lambda: bucket.get_many_local(["brief"])[0].ttl < first.ttl - 0.1, "the TTL decreases")
 
-        with node.view() as view:
+        async with node.view() as view:
             shown = view.bucket("b")
             many, pages = ["brief", "endless"], node.bucket("b", codec="json")
             for entries in (

@@ -59,7 +59,7 @@ async def test_reads_describe_collections(tmp_path: Path, backend: str) -> None:
 
 async def test_views_and_transactions(tmp_path: Path) -> None:
     async with open_mixed(tmp_path, "embedded") as (servers, node):
-        with node.view() as view:
+        async with node.view() as view:
             assert ("set" in view.bucket("0"), dict(view.bucket("0").items())) == (True, STRINGS)
         with pytest.raises(huton.Conflict):
             async with node.transaction() as transaction:

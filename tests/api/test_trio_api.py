@@ -108,7 +108,7 @@ async def test_a_cancelled_read_with_min_revision_raises(tmp_path: Path, mode: s
 async def test_a_view_can_be_ended_with_an_error(tmp_path: Path, mode: str) -> None:
     """Later reads raise the first error that was passed to ``end``."""
     async with open_node(tmp_path, mode) as node:
-        with node.view() as view:
+        async with node.view() as view:
             with pytest.raises(huton.InvalidRequest):
                 view.end("no error")
             view.end(LookupError("first"))

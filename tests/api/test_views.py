@@ -30,7 +30,7 @@ async def test_view_is_unaffected_by_later_writes(tmp_path: Path) -> None:
         bucket = node.bucket("b")
         await bucket.set_many({b"k1": b"old", b"k2": b"old"})
         revision = await bucket.set(b"k3", b"old")
-        with node.view() as view:
+        async with node.view() as view:
             await bucket.set(b"k1", b"new")
             await bucket.delete(b"k2")
             await bucket.set(b"k4", b"new")
@@ -59,7 +59,7 @@ async def test_view_survives_checkpoints(tmp_path: Path) -> None:
         views = []
         for begin in range(0, 2000, 400):
             await write(node, 400, begin=begin)
-            views.append(node.view())
+            views.append(node.view_local())
         await write(node, 2000)
 
         for number, view in enumerate(views, 1):
@@ -78,7 +78,7 @@ async def test_view_survives_snapshot_installation(tmp_path: Path) -> None:
         await cluster.stop("n3")
         await write(cluster.node("n1"), 2000)
         await cluster.start("n3")
-        view = cluster.node("n3").view()
+        view = cluster.node("n3").view_local()
         shown = local_contents(cluster.node("n3"))
         await wait_caught_up(cluster)
 
@@ -99,7 +99,7 @@ async def test_view_expires_after_view_age_max(tmp_path: Path) -> None:
     async with open_node(single_node_config(tmp_path, view_age_max=0.05)) as node:
         await node.wait_ready()
         await node.bucket("b").set(b"k", b"v")
-        started, view = trio.current_time(), node.view()
+        started, view = trio.current_time(), node.view_local()
 
         with pytest.raises(ViewExpired, match=r"0\.05 seconds"):
             await until(lambda: view.bucket("b").get(b"k") != b"v", "ViewExpired")
@@ -113,9 +113,9 @@ async def test_view_closes_with_its_block_or_its_node(tmp_path: Path) -> None:
     """Closing one view does not affect another."""
     async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
-        with node.view() as closed:
+        async with node.view() as closed:
             pass
-        left = node.view()
+        left = node.view_local()
         for view in (closed, closed):
             with pytest.raises(trio.ClosedResourceError, match="this view is closed"):
                 view.bucket("b").count()
@@ -124,24 +124,24 @@ async def test_view_closes_with_its_block_or_its_node(tmp_path: Path) -> None:
     with pytest.raises(trio.ClosedResourceError, match="this node is closed"):
         left.bucket("b").count()
     with pytest.raises(trio.ClosedResourceError, match="this node is closed"):
-        node.view()
+        node.view_local()
 
 
 async def test_views_are_bounded(tmp_path: Path) -> None:
     """A view beyond the limit raises Overloaded, and closing one frees a slot."""
     async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
-        views = [node.view() for _ in range(VIEWS_MAX)]
+        views = [node.view_local() for _ in range(VIEWS_MAX)]
         with pytest.raises(Overloaded, match="64 views are open"):
-            node.view()
+            node.view_local()
         views[7].close()
-        node.view().close()
+        node.view_local().close()
 
 
 async def test_view_rejects_invalid_arguments(tmp_path: Path) -> None:
     async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
-        with node.view() as view:
+        async with node.view() as view:
             with pytest.raises(InvalidRequest):
                 view.bucket("")
             with pytest.raises(InvalidRequest):
@@ -153,4 +153,4 @@ async def test_view_raises_no_leader_before_bootstrap(tmp_path: Path) -> None:
     config = Config(name="n1", data_dir=tmp_path / "n1", bind="127.0.0.1:0", peers=str(free_address()), expect=2)
     async with open_node(config) as node:
         with pytest.raises(NoLeader, match="cluster yet"):
-            node.view()
+            node.view_local()

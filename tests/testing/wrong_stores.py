@@ -214,25 +214,24 @@ class SnapshotIsolation(Transactions):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Any]:
-        async with self.inner.transaction() as inner:
-            with self.inner.view() as view:
-                written: set[Any] = set()
+        async with self.inner.transaction() as inner, self.inner.view() as view:
+            written: set[Any] = set()
 
-                def bucket(name: str) -> Any:
-                    inside, snapshot = inner.bucket(name), view.bucket(name)
+            def bucket(name: str) -> Any:
+                inside, snapshot = inner.bucket(name), view.bucket(name)
 
-                    def write(key: Any, value: bytes | None = None) -> None:
-                        if inside.get(key) != snapshot.get(key):
-                            raise huton.Conflict("the first committer wins")
-                        written.add(key)
-                        inside.delete(key) if value is None else inside.set(key, value)
+                def write(key: Any, value: bytes | None = None) -> None:
+                    if inside.get(key) != snapshot.get(key):
+                        raise huton.Conflict("the first committer wins")
+                    written.add(key)
+                    inside.delete(key) if value is None else inside.set(key, value)
 
-                    def get(key: Any) -> Any:
-                        return (inside if key in written else snapshot).get(key)
+                def get(key: Any) -> Any:
+                    return (inside if key in written else snapshot).get(key)
 
-                    return replacing(inside, get=get, set=write, delete=write)
+                return replacing(inside, get=get, set=write, delete=write)
 
-                yield replacing(inner, bucket=bucket)
+            yield replacing(inner, bucket=bucket)
 
 
 @wrong_transactions("a write of a transaction that raised")

@@ -63,6 +63,7 @@ from huton._api.queues import queue as inner_queue
 from huton._api.queues import transaction_queue as inner_transaction_queue
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
+from huton._api.views import UnopenedView
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.eventloop.thread_guard import Closed
@@ -162,9 +163,12 @@ class Node(SameRepr):
             return bucket
         return CodedBucket(bucket, make_coder(codec, type, key_type))
 
-    def view(self) -> View:
+    def view(self) -> AbstractAsyncContextManager[View]:
+        return UnopenedView(partial(call, self._loop, self._inner._catch_up), self.view_local)
+
+    def view_local(self) -> View:
         loop = pin_to_process(self._loop)
-        return View(loop.run_sync(self._inner.view), loop)
+        return View(loop.run_sync(self._inner.view_local), loop)
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
         return iterate(pin_to_process(self._loop), self._inner.backup(local=local))

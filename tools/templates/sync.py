@@ -31,7 +31,7 @@ from huton._util.security.keys import hide_keys
 from huton._util.signatures import KeyT
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
-from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V
+from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V, View
 
 
 def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
@@ -86,6 +86,10 @@ class Node:
         if codec is None and type is None and key_type is None:
             return bucket
         return CodedBucket(bucket, load_coder(codec, type, key_type))
+
+    def view(self, *, timeout: Seconds | None) -> View:
+        call(self._loop, timeout, self._inner._catch_up)
+        return self.view_local()
 
     def transact(
         self,

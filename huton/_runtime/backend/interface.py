@@ -248,7 +248,7 @@ class Snapshot(Reader, Protocol):
     revision: int
 
     def open(self) -> None:
-        """Capture the node's current state. Raises the errors of ``Node.view``."""
+        """Capture the node's current state. Raises the errors of ``Node.view_local``."""
         ...
 
     def state(self) -> StateReader:

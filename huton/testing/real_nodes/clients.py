@@ -261,7 +261,7 @@ class ThreadClient(Client):
 
     def read_view(self) -> None:
         """Check that a view stays the same while checkpoints and snapshots replace the data under it."""
-        with suppress(ViewExpired), self._node_process.node.view() as view:
+        with suppress(ViewExpired), self._node_process.node.view_local() as view:
             before = [view.bucket(BUCKET).get(key) for key in KEYS]
             self.process.pause("view", self.scheduler.draw_duration(300 * MS))
             if [view.bucket(BUCKET).get(key) for key in KEYS] != before:

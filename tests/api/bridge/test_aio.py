@@ -37,7 +37,7 @@ def test_node_and_bucket_calls_work(tmp_path: Path) -> None:
             assert [entry.key for entry in await users.scan()] == [b"ada", b"bob", b"cleo"]
             assert [entry.key for entry in users.scan_local(start="b", limit=1, reverse=True)] == [b"cleo"]
             assert await users.get_many(["bob"]) == users.get_many_local([b"bob"]) == [await users.get_entry("bob")]
-            with node.view() as view:
+            async with node.view() as view:
                 assert await users.delete("ada", "bob", "?") == 2
                 assert view.bucket("users").count() == 3
                 assert view.buckets() == await node.buckets() == [b"users"]

@@ -228,6 +228,7 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.backup": ("read all", lambda node, b: first(node.backup())),
     "Node.buckets": ("read", lambda node, b: node.buckets()),
     "Node.view": ("read bucket", lambda node, b: read_in_view(node, b.name)),
+    "Node.view_local": ("read bucket", lambda node, b: node.view_local().bucket(b.name).count()),
     "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead", ttl=DEADLINE_S))),
     "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock", ttl=DEADLINE_S))),
     "Node.publish": ("write bucket", lambda node, b: node.publish(b.name + b"/news", b"1")),

@@ -154,7 +154,7 @@ async def test_reads_see_acknowledged_writes(trial):
     trial.start_at_interruption(keep_writing)
     async with anyio.create_task_group() as group:
         group.start_soon(keep_reading, group)
-        with trial.node.view() as view:
+        async with trial.node.view() as view:
             call = time.monotonic_ns()
             outcome = await trial.write(
                 lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK)
@@ -213,7 +213,7 @@ async def test_a_transaction_commits_on_what_it_has_read(trial):
     await trial.settle()
 
     outcome.check((result := await bucket.get("result")) is not None)
-    with trial.node.view() as view:
+    async with trial.node.view() as view:
         assert result in (None, MARK + repr(read(view.bucket("data"))).encode())
     assert all(values[0] == values[1] for values, _ in seen)
 

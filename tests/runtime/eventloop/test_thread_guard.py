@@ -25,7 +25,7 @@ CALLS: dict[str, Callable[[Node], object]] = {
     "waiting": lambda node: trio.run(node.wait_ready),
     "a local scan": lambda node: node.bucket("b").scan_local(),
     "many keys at once": lambda node: node.bucket("b").get_many_local([b"k"]),
-    "a view": lambda node: node.view(),
+    "a view": lambda node: node.view_local(),
 }
 
 
@@ -46,7 +46,7 @@ async def test_view_is_usable_only_in_its_event_loop(tmp_path: Path) -> None:
     """Another thread can neither read nor close the view."""
     async with open_node(single_node_config(tmp_path, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
-        with node.view() as view:
+        async with node.view() as view:
             for call in (view.buckets, view.bucket("b").count, view.close):
                 with pytest.raises(WrongThread):
                     await trio.to_thread.run_sync(call)
@@ -119,9 +119,9 @@ async def main():
         await node.wait_ready()
         bucket = node.bucket("b")
         await bucket.set(b"k", b"old")
-        view = node.view()
+        view = node.view_local()
         if (os.fork if sys.argv[2] == "Python" else ctypes.PyDLL(None).fork)() == 0:
-            calls = [node.status, node.view, view.buckets, bucket.scan_local, lambda: bucket.get_local(b"k")]
+            calls = [node.status, node.view_local, view.buckets, bucket.scan_local, lambda: bucket.get_local(b"k")]
             for call in calls:
                 try:
                     print("answered", call())

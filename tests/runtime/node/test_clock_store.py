@@ -92,7 +92,7 @@ async def test_first_read_after_a_suspend_sees_the_expiry(tmp_path, monkeypatch)
         bucket = node.bucket("b")
         machine.hours = 2
         assert bucket.get_local("short") is None
-        with node.view() as view:
+        with node.view_local() as view:
             assert view.bucket("b").get("short") is None
         assert await bucket.get("short") is None
         assert await hours_left(node) == 8

@@ -113,7 +113,7 @@ async def test_members_compact_in_turn_while_they_serve(tmp_path, monkeypatch):
                 written[key] = b"%05d" % number * 200
                 await node.bucket("live").set(key, written[key])
 
-        with node.view() as view:
+        async with node.view() as view:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keep_writing)
                 exit_code, output = await run_command("compact", "--json", "--data-dir", tmp_path / "n1")
@@ -226,7 +226,7 @@ async def test_scans_stop_passing_deleted_keys(tmp_path, in_view):
         assert overlay.changes_total >= 1999
 
         for _ in range(10):
-            with node.view() as view:
+            async with node.view() as view:
                 (oldest,) = view.bucket("b").scan(limit=1) if in_view else await bucket.scan(limit=1)
             assert oldest.key == keys[-1]
 

@@ -296,7 +296,7 @@ async def test_handles_outlive_a_rejoin(tmp_path: Path, dns: FakeDns) -> None:
         async with bucket.watch() as watch:
             await anext(watch)
             for value in (b"first", b"second"):
-                with node.view() as view:
+                with node.view_local() as view:
                     report_removal(node)
                     await until(has_rejoined, "the new copy")
                     with pytest.raises(huton.ViewExpired):

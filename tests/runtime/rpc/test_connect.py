@@ -43,7 +43,7 @@ def test_client_with_the_token_has_the_full_node_api(tmp_path: Path) -> None:
                 await watch.next()
                 revision = await bucket.set("k", b"v", holding=lock)
                 assert (await watch.next()).revision == revision
-            with node.view() as view:
+            async with node.view() as view:
                 assert view.bucket("b").get("k") == b"v"
             await node.transact(lambda transaction: transaction.bucket("b").delete("k"))
             assert [block async for block in node.backup()]

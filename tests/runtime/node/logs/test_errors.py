@@ -209,7 +209,7 @@ async def test_error_closing_a_view_does_not_keep_others_open(
     monkeypatch.setattr(ReadSnapshot, "invalidate", errors.before(ReadSnapshot.invalidate))
     async with open_node(single_node_config(tmp_path, view_age_max=0.05)) as node:
         await node.wait_ready()
-        views = [node.view() for _ in range(len(errors.all) + 1)]
+        views = [node.view_local() for _ in range(len(errors.all) + 1)]
         await until(lambda: errors.are_logged(caplog), "all errors in the log")
 
         with pytest.raises(ViewExpired):
