@@ -93,6 +93,7 @@ from huton._api.queues.worker import StopEvent
 from huton._api.rate_limits import RateLimitResult
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
+from huton._api.views import UnopenedView
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken, JobToken
 from huton._runtime.backend.monitoring.metrics import Metrics
@@ -392,11 +393,21 @@ class Node(AsyncClosable):
         """
         return await call(self._loop, self._inner.buckets)
 
-    def view(self) -> View:
-        """Return a read-only snapshot of this node's local copy, which may be stale. Use it as a context manager.
+    def view(self) -> AbstractAsyncContextManager[View]:
+        """Return a read-only snapshot of all data. Enter it with ``async with``.
 
-        For an up-to-date view, call ``await node.wait_ready()`` first. The view then includes every write that
-        returned, on any node, before you called ``wait_ready``.
+        Opening the view is a linearizable read, so it includes every write that returned, on any node, before that.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served, or 64 views are already open on this node.
+            Closed: the node is closed.
+        """
+        return UnopenedView(partial(call, self._loop, self._inner._catch_up), self.view_local)
+
+    def view_local(self) -> View:
+        """Like ``view``, but take the snapshot at once, of this node's local copy, which may be stale.
+
+        Use it in a plain ``with`` block.
 
         Raises:
             NoLeader: this node does not belong to a cluster yet.
@@ -404,7 +415,7 @@ class Node(AsyncClosable):
             Closed: the node is closed.
         """
         loop = pin_to_process(self._loop)
-        return View(loop.run_sync(self._inner.view), loop)
+        return View(loop.run_sync(self._inner.view_local), loop)
 
     def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.
@@ -1383,7 +1394,7 @@ class Bucket:
 
 @closes_on_interrupt
 class View:
-    """A read-only snapshot of this node's local copy, used as a context manager. Returned by ``Node.view``.
+    """A read-only snapshot of all data, used as a context manager. Returned by ``Node.view`` and ``view_local``.
 
     Reads need no await. Later writes do not affect the view, so it stays consistent across many reads. A view that is
     no longer referenced is closed.
