@@ -140,9 +140,9 @@ In a task's record, an edit wins unless your code could have caused the differen
 A collection is a dict, set, deque or ranking that is stored under one key. For a guide, see
 [Data](../../guide/data.md). {RUNTIMES}
 
-A bucket's `keys` and `count` include collections, but its `items` and `values` skip them. Elements use the bucket's
-codec, so with `codec="json"` a Redis client sees the member `"red"` with its quotes. Python has no handle for streams,
-and no set algebra; use a Redis client or [HTTP](../http.md#collections).
+A bucket's `keys` and `count` include collections, but its `items` and `values` raise `WrongType`. Elements use the
+bucket's codec, so with `codec="json"` a Redis client sees the member `"red"` with its quotes. Python has no handle for
+streams, and no set algebra; use a Redis client or [HTTP](../http.md#collections).
 
 {{contents}}
 

@@ -447,14 +447,17 @@ class Bucket:
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[bytes]:
-        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        """Return a lazy iterator over the values in a key range; see ``keys``.
+
+        Like ``get``, it raises ``WrongType`` for a key that holds a collection. It can then continue with the next key.
+        """
         query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(self._read_page, query, value_of)
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``values``."""
         query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(self._read_page, query, item_of)
 

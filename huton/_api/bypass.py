@@ -42,7 +42,7 @@ class Scope:
         outer = current_scope.get()
         while outer is not None and outer.backend is None:
             outer = outer.outer
-        self.backend = backend
+        self.backend: object = backend
         self.outer: Scope | None = outer
 
     def end(self) -> None:

@@ -20,7 +20,7 @@ from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import check_limit, check_range
 from huton.core.kv.queries import Page, PageQuery, ScanQuery
-from huton.errors import InvalidRequest
+from huton.errors import InvalidRequest, WrongType
 
 __all__ = [
     "AsyncMap",
@@ -39,8 +39,8 @@ __all__ = [
 T = TypeVar("T")
 U = TypeVar("U")
 
-Item = tuple[bytes, bytes]
-"""A stored key and its value."""
+Item = tuple[bytes, bytes | None]
+"""A stored key and its value, which is None for a collection."""
 
 SCAN_LIMITS: Final = (100, 10)
 """Transactions and older nodes refuse a ``PageQuery``, so their pages are read with a scan of this many keys.
@@ -114,13 +114,18 @@ def key_of(item: Item) -> bytes:
 
 
 def value_of(item: Item) -> bytes:
-    """Return the value of the ``(key, value)`` pair *item*."""
+    """Return the value of the ``(key, value)`` pair *item*, or raise ``WrongType`` if the key holds a collection."""
+    if item[1] is None:
+        raise WrongType(
+            f"the key {item[0]!r} holds a collection, not a string: pass a prefix that leaves it out, or use keys() or "
+            "scan()"
+        )
     return item[1]
 
 
-def item_of(item: Item) -> Item:
-    """Return the whole ``(key, value)`` pair *item*, for iterators that yield both parts."""
-    return item
+def item_of(item: Item) -> tuple[bytes, bytes]:
+    """Like ``value_of``, but return the key too."""
+    return item[0], value_of(item)
 
 
 class _Position(Generic[T]):
@@ -139,8 +144,7 @@ class _Position(Generic[T]):
         if more:
             last = items[-1][0]
             following = replace(query, stop=last) if query.reverse else replace(query, start=last + b"\0")
-        # Only an iterator over keys yields collections, because they have no value.
-        self._query, self._items = following, deque([(key, value) for key, value in items if value is not None])
+        self._query, self._items = following, deque(items)
 
 
 class PageIterator(_Position[T], Iterator[T]):

@@ -6,7 +6,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 from contextlib import suppress
 from copy import copy
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, TypeVar, overload
+from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 from weakref import finalize
 
 import trio
@@ -26,7 +26,7 @@ from huton._util.system.forks import real_pid
 from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import INTEGER_MAX, KEYS_MAX, check_revision, describe_value, to_builtin
 from huton.core.kv.queries import ChangesQuery, TransactionQuery
-from huton.errors import HutonError, InvalidRequest, WrongProcess
+from huton.errors import HutonError, InvalidRequest, WrongProcess, WrongType
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 
@@ -39,23 +39,21 @@ log: Final = get_logger("huton.node")
 KEY_OVERHEAD_BYTES: Final = 200
 """What each key adds to the size of a mirror besides its own bytes and those of its value: the Python objects."""
 
-_NOT_DECODED: Final[Any] = object()
 _MISSING: Final[Any] = object()
-"""Markers that stand in for a value of any type."""
+"""A marker that stands in for a value of any type."""
 
 
 class _Slot:
-    """A stored value, and the result of decoding it.
+    """A stored value, which is None for a collection, and the result of decoding it.
 
     The first reader decodes the value, so that the application's codec never runs in the node's thread.
     """
 
-    __slots__ = ("data", "error", "value")
+    __slots__ = ("data", "value")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes | None) -> None:
         self.data = data
-        self.value: Any = _NOT_DECODED  # Any: the decoded value, or _MISSING if decoding failed
-        self.error = ""
+        self.value: Any = _MISSING  # Any: the decoded value
 
 
 class _Contents:
@@ -73,7 +71,8 @@ class _Contents:
             if change.kind == "cleared":
                 changed = dict.fromkeys(slots)
             else:
-                changed[change.key[prefix_length:]] = None if change.value is None else _Slot(change.value)
+                is_removed = change.value is None and change.kind != "changed"
+                changed[change.key[prefix_length:]] = None if is_removed else _Slot(change.value)
         self.size += sum(_size(key, slot) - _size(key, slots.get(key)) for key, slot in changed.items())
         # One ``update`` is atomic, but cannot remove keys. So a removed key is None at first.
         slots.update(changed)
@@ -83,7 +82,7 @@ class _Contents:
 
 
 def _size(key: bytes, slot: _Slot | None) -> int:
-    return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data)
+    return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data or b"")
 
 
 @public("huton")
@@ -97,13 +96,15 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
     modify them.
 
-    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+    Reading a value raises ``InvalidRequest`` if the codec cannot decode it, and ``WrongType`` if the key holds a
+    collection. The mirror stays open. ``copy``, ``values`` and ``items`` read all values, but ``keys``, ``len``, ``in``
+    and iteration read none.
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
 
-    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
-    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
+    During a reset of its watch, the mirror keeps the old contents until the new ones are complete. ``dict(mirror)``
+    reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
     def __init__(self, watch: Watch, bucket: bytes, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
@@ -143,9 +144,14 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     @property
     def undecodable(self) -> dict[KeyT, str]:
-        """The keys that are left out because the codec cannot decode their values, each with the error message."""
-        slots = self._decoded_slots()
-        return {self._coder.decode_key(key): slot.error for key, slot in slots if slot.value is _MISSING}
+        """The keys whose values raise an error when they are read, each with the error message."""
+        errors = {}
+        for key, slot in self._sorted_slots():
+            try:
+                self._value(key, slot)
+            except (InvalidRequest, WrongType) as error:
+                errors[self._coder.decode_key(key)] = str(error)
+        return errors
 
     # ------------------------------------------------------------------ reads
 
@@ -161,18 +167,16 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         slot = self._slots().get(encoded)
         if slot is None:
             return default
-        if slot.value is _NOT_DECODED:
-            self._decode(encoded, slot)
-        return default if slot.value is _MISSING else slot.value
+        value: V = self._value(encoded, slot) if slot.value is _MISSING else slot.value
+        return value
 
     def copy(self) -> dict[KeyT, V]:
         """Return the contents at one revision, as a dict. Use it to read several keys consistently."""
-        slots = self._decoded_slots()
-        return {self._coder.decode_key(key): slot.value for key, slot in slots if slot.value is not _MISSING}
+        return {self._coder.decode_key(key): self._value(key, slot) for key, slot in self._sorted_slots()}
 
     def keys(self) -> KeysView[KeyT]:
-        """Return the keys of a ``copy``, which later changes do not affect."""
-        return self.copy().keys()
+        """Return the keys at one revision. Later changes do not affect the result."""
+        return dict.fromkeys([self._coder.decode_key(key) for key, _ in self._sorted_slots()]).keys()
 
     def values(self) -> ValuesView[V]:
         """Return the values of a ``copy``, which later changes do not affect."""
@@ -188,11 +192,14 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             raise KeyError(key)
         return value
 
+    def __contains__(self, key: object) -> bool:
+        return self._slots().get(self._coder.encode_key(cast("Key", key))) is not None
+
     def __iter__(self) -> Iterator[KeyT]:
-        return iter(self.copy())
+        return iter(self.keys())
 
     def __len__(self) -> int:
-        return len(self.copy())
+        return sum(slot is not None for slot in self._slots().copy().values())
 
     def _slots(self) -> dict[bytes, _Slot | None]:
         # ``_stop`` sets the error before it drops the contents, so read them in the opposite order.
@@ -203,20 +210,17 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             raise copy(self._error)  # Each raise would extend the traceback of a shared exception.
         return slots
 
-    def _decoded_slots(self) -> list[tuple[bytes, _Slot]]:
+    def _sorted_slots(self) -> list[tuple[bytes, _Slot]]:
         slots = self._slots().copy()
-        present = [(key, slot) for key in sorted(slots) if (slot := slots[key]) is not None]
-        for key, slot in present:
-            if slot.value is _NOT_DECODED:
-                self._decode(key, slot)
-        return present
+        return [(key, slot) for key in sorted(slots) if (slot := slots[key]) is not None]
 
-    def _decode(self, key: bytes, slot: _Slot) -> None:
-        try:
+    def _value(self, key: bytes, slot: _Slot) -> V:
+        if slot.value is _MISSING:
+            if slot.data is None:
+                raise WrongType(f"the key {self._prefix + key!r} holds a collection, which a mirror does not copy")
             slot.value = self._coder.decode(self._prefix + key, slot.data)
-        except InvalidRequest as error:
-            slot.error, slot.value = str(error), _MISSING
-            log.warning("a mirror ignores a key: %s", error)
+        value: V = slot.value
+        return value
 
     def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
         """Make this new mirror decode its keys and values with *coder*, and return it."""

@@ -12,8 +12,9 @@ import trio
 
 from huton._api.arguments import ExpireWhen, Key, Seconds, Ttl, check_batch
 from huton._api.bucket import Bucket
-from huton._api.collections.access import AsyncAccess, TransactionAccess, _as_list
+from huton._api.collections.access import AsyncAccess, TransactionAccess
 from huton._api.collections.arguments import Command
+from huton._api.collections.pops import Element, Pop, as_element
 from huton._api.collections.target import Target
 from huton._api.transaction_bucket import TransactionBucket
 from huton._runtime.backend.fencing import FencingToken
@@ -257,10 +258,17 @@ class _AccessWithin(AsyncAccess):
         self._plain.send(*commands)
         return []
 
-    async def _pop(self, name: bytes, timeout: float | None, holding: FencingToken | None) -> list[Any]:  # noqa: ASYNC109  # as in the base class
-        if timeout != 0:
-            _refuse("a pop that waits")
-        return _as_list(*await self._write([(name,)], holding))
+    async def _peek(self, pop: Pop, min_revision: int | None) -> Element:
+        return as_element((await self._transaction.run(self._plain.read_steps, pop.commands))[0])
+
+    async def _peek_briefly(self, *args: object) -> NoReturn:
+        _refuse("a pop that waits")
+
+    async def _wait_and_pop(self, *args: object) -> NoReturn:
+        _refuse("a pop that waits")
+
+    async def _put_back(self, command: Command) -> None:
+        await self._transaction.run(self._write_steps, [command])
 
 
 BLIND_COMMANDS: Final = (b"LMOVE", b"LPUSH", b"RPUSH")

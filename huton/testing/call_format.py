@@ -17,6 +17,7 @@ import attrs
 import msgspec
 
 from huton._api.collections.handle import Handle
+from huton._runtime.backend.transactions.tracked_entries import TrackedEntry
 from huton.sim.explain.format_commands import format_binary
 
 TEXT_CHARS_MAX: Final = 100
@@ -138,6 +139,8 @@ def _format(value: object, depth: int) -> str:  # noqa: PLR0911  # one case for 
 
 def _fields_of(value: object) -> dict[str, object] | None:
     """Return the fields of a data class, an attrs class or a msgspec struct, or None for any other value."""
+    if isinstance(value, TrackedEntry):
+        value = value._plain  # Showing its TTL must not count as a read of the transaction.
     if isinstance(value, msgspec.Struct):
         names = list(value.__struct_fields__)
     elif attrs.has(cls := type(value)):

@@ -70,17 +70,19 @@ def test_a_mirror_follows_its_prefix(node: huton.sync.Node) -> None:
 
 
 @pytest.mark.real_time
-def test_an_undecodable_value_is_left_out(node: huton.sync.Node, caplog: pytest.LogCaptureFixture) -> None:
-    """The mirror warns once, keeps running, and shows the key again when its value is repaired."""
+def test_an_undecodable_value_raises_only_when_it_is_read(node: huton.sync.Node) -> None:
+    """The mirror keeps running, and returns the value once it is repaired."""
     raw = node.bucket("b")
     raw.set_many({"bad": b"1", "good": b"1"})
     with node.bucket("b", codec="json").mirror() as mirror:
         raw.set("bad", b"{")
         mirror.wait(raw.set("good", b"2"), timeout=DEADLINE_S)
 
-        assert (dict(mirror), mirror.get("bad", 0), "bad" in mirror) == ({b"good": 2}, 0, False)
+        assert (list(mirror), len(mirror), "bad" in mirror, mirror["good"]) == ([b"bad", b"good"], 2, True, 2)
+        for read in (mirror.copy, mirror.values, mirror.items, lambda: mirror.get("bad", 0)):
+            with pytest.raises(huton.InvalidRequest, match="cannot decode the value of b'bad'"):
+                read()
         assert "cannot decode the value of b'bad'" in mirror.undecodable[b"bad"]
-        assert caplog.text.count("cannot decode") == 1
         mirror.wait(raw.set("bad", b"3"), timeout=DEADLINE_S)
         assert (mirror["bad"], mirror.undecodable) == (3, {})
 
@@ -247,3 +249,19 @@ async def test_a_mirror_reports_an_outage_and_catches_up(cluster: huton.testing.
     cluster.heal()
     await cluster.sleep(5)
     assert (mirrors[0].in_contact, mirrors[0]["k"]) == (True, b"new")
+
+
+@pytest.mark.slow
+def test_wait_returns_promptly_after_writes_to_other_keys() -> None:
+    """The watch itself reports them only after seconds."""
+
+    async def program(node: huton.Node) -> None:
+        async with node.bucket("b").mirror("in/") as mirror:
+            for _ in range(3):
+                revision, started = await node.bucket("b").set("out", b""), trio.current_time()
+                await mirror.wait()
+                assert mirror.revision >= revision
+                assert trio.current_time() - started < 0.5
+
+    with huton.testing.open_cluster() as cluster:
+        cluster.start(program, loop="trio").wait()

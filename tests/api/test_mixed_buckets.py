@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import pickle
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
 import pytest
@@ -52,7 +52,8 @@ async def test_reads_describe_collections(tmp_path: Path, backend: str) -> None:
             with pytest.raises(huton.WrongType, match="holds a list"):
                 await bucket.get("list")
             assert [key async for key in bucket] == [key for key, _, _ in MIXED]
-            assert [key async for key, _ in bucket.items()] == list(STRINGS)
+            with pytest.raises(huton.WrongType, match="b'hash' holds a collection"):
+                _ = [item async for item in bucket.items()]
         entries = await node.bucket("0").scan()
         assert pickle.loads(pickle.dumps(entries)) == entries
 
@@ -60,11 +61,15 @@ async def test_reads_describe_collections(tmp_path: Path, backend: str) -> None:
 async def test_views_and_transactions(tmp_path: Path) -> None:
     async with open_mixed(tmp_path, "embedded") as (servers, node):
         async with node.view() as view:
-            assert ("set" in view.bucket("0"), dict(view.bucket("0").items())) == (True, STRINGS)
+            assert ("set" in view.bucket("0"), dict(view.bucket("0").items("m"))) == (True, {b"m": b"2"})
+            with pytest.raises(huton.WrongType):
+                dict(view.bucket("0").items())
         with pytest.raises(huton.Conflict):
             async with node.transaction() as transaction:
                 bucket = transaction.bucket("0")
-                assert ("set" in bucket, dict(bucket.items()), len(list(bucket))) == (True, STRINGS, len(MIXED))
+                assert ("set" in bucket, len(list(bucket))) == (True, len(MIXED))
+                with pytest.raises(huton.WrongType):
+                    dict(bucket.items())
                 with pytest.raises(huton.WrongType):
                     bucket.get("set")
                 bucket.expire("set", 5)
@@ -72,10 +77,13 @@ async def test_views_and_transactions(tmp_path: Path) -> None:
                 await in_thread(lambda: servers.redis().sadd("set", "new"))
 
 
-async def test_an_iterator_passes_whole_pages_of_collections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_iterator_continues_after_each_collection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("huton.core.kv.queries.PAGE_KEYS", 2)
     async with open_mixed(tmp_path, "remote") as (_, node):
-        assert [value async for value in node.bucket("0").values(reverse=True)] == [b"2", b"1"]
+        values = node.bucket("0").values(reverse=True)
+        for key, _, _ in reversed(MIXED):
+            with nullcontext() if key in STRINGS else pytest.raises(huton.WrongType):
+                assert await anext(values) == STRINGS[key]
 
 
 @pytest.mark.parametrize("backend", ["embedded", "remote"])
@@ -85,7 +93,9 @@ async def test_watches_and_mirrors(tmp_path: Path, backend: str) -> None:
         async with bucket.watch(previous=True) as watch, bucket.mirror() as mirror:
             first = await anext(watch)
             assert [(change.key, change.type or "string", change.length) for change in first.changes] == MIXED
-            assert dict(mirror) == {b"a": 1, b"m": 2}
+            assert (list(mirror), mirror["m"]) == ([key for key, _, _ in MIXED], 2)
+            with pytest.raises(huton.WrongType, match="holds a collection"):
+                mirror.get("hash")
             for command, expected in [
                 ("RPUSH list x", ("changed", None, None, "list", 5)),
                 ("EXPIRE list 1000", ("changed", None, None, "list", 5)),
@@ -98,7 +108,7 @@ async def test_watches_and_mirrors(tmp_path: Path, backend: str) -> None:
                 (change,) = batch.changes
                 assert (change.kind, change.value, change.previous, change.type, change.length) == expected
             await mirror.wait(batch.revision)
-            assert dict(mirror) == {b"a": 1, b"zset": 3}
+            assert {key: mirror[key] for key in mirror.keys() - mirror.undecodable} == {b"a": 1, b"zset": 3}
 
 
 async def test_an_old_client_sees_only_strings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

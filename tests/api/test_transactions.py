@@ -275,7 +275,8 @@ async def test_a_thousand_transactions_can_be_open_at_once(tmp_path: Path) -> No
         node = cluster.node(cluster.names[0])
         transactions = [node.transaction() for _ in range(1_000)]
         for number, transaction in enumerate(transactions):
-            await transaction.__aenter__()
+            with huton.outside_transaction():
+                await transaction.__aenter__()
             transaction.bucket("b").set(str(number), b"")
             assert transaction.bucket("b").get("none") is None
         for transaction in transactions:

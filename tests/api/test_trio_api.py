@@ -107,11 +107,10 @@ async def test_a_cancelled_read_with_min_revision_raises(tmp_path: Path, mode: s
 
 async def test_a_view_can_be_ended_with_an_error(tmp_path: Path, mode: str) -> None:
     """Later reads raise the first error that was passed to ``end``."""
-    async with open_node(tmp_path, mode) as node:
-        async with node.view() as view:
-            with pytest.raises(huton.InvalidRequest):
-                view.end("no error")
-            view.end(LookupError("first"))
-            view.end(ValueError("second"))
-            with pytest.raises(LookupError, match="first"):
-                view.bucket("b").get("k")
+    async with open_node(tmp_path, mode) as node, node.view() as view:
+        with pytest.raises(huton.InvalidRequest):
+            view.end("no error")
+        view.end(LookupError("first"))
+        view.end(ValueError("second"))
+        with pytest.raises(LookupError, match="first"):
+            view.bucket("b").get("k")

@@ -157,7 +157,8 @@ class Transactions(Wrapper):
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Any]:
         async with self.inner.transaction() as inner:
-            yield replacing(inner, bucket=lambda name: self.mistake(inner.bucket(name), self.inner.bucket(name)))
+            with huton.outside_transaction():
+                yield replacing(inner, bucket=lambda name: self.mistake(inner.bucket(name), self.inner.bucket(name)))
 
     async def transact(self, function: Any, *args: Any) -> Any:
         while True:

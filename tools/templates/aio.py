@@ -464,6 +464,9 @@ class Mirror(Block, SameRepr, Generic[KeyT, V]):
     def __getitem__(self, key: Key) -> V:
         return self._inner[key]
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._inner
+
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self._inner)
 

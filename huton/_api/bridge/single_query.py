@@ -28,7 +28,9 @@ SINGLE_QUERY_METHODS: Final[dict[object, Callable[[Any, Any], object]]] = {
         (Bucket.get_entry, Bucket.get_many, Bucket.ttl, Bucket.count, Bucket.scan, Bucket._read_page),
         lambda bucket, backend: Bucket(backend, bucket._name),
     ),
-    AsyncAccess._read: lambda access, backend: AsyncAccess(access.target, backend),
+    **dict.fromkeys(
+        (AsyncAccess._read, AsyncAccess._peek), lambda access, backend: AsyncAccess(access.target, backend)
+    ),
 }
 """For each method, the function that copies the method's object with another backend."""
 

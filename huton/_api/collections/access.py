@@ -6,7 +6,8 @@ The four classes have the same methods, except that a view only reads. Replies a
     read(command)           the reply to a read-only command
     write(*commands)        run the commands atomically, and return their replies
     send(*commands)         the same, but return only the first reply; a transaction does not read the key for it
-    pop(name)               the popped element as a list, which is empty if there is none
+    pop(pop)                the decoded element as a list, which is empty if there is none. *timeout* waits for one
+    take(pop)               the same, without waiting
     iterate(pager, decode)  a lazy iterator
 """
 
@@ -24,6 +25,7 @@ from huton._api.arguments import Seconds, check_timeout
 from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.collections.arguments import Command
 from huton._api.collections.pages import AsyncElementIterator, ElementIterator, Pager
+from huton._api.collections.pops import Element, Pop, PopSteps, as_element
 from huton._api.collections.target import Target
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._runtime.backend.interface import Backend, Reader
@@ -31,10 +33,11 @@ from huton._runtime.backend.submit import require_version, submit, submit_transa
 from huton._runtime.backend.transactions.pending_operations import Elements
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.limits import VALUE_BYTES_CAP
 from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.results import CallResult
-from huton.errors import InvalidRequest
+from huton.errors import NoLeader, WrongType
 
 if TYPE_CHECKING:
     from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
@@ -77,9 +80,18 @@ class AsyncAccess:
     async def send(self, *commands: Command, holding: FencingToken | None) -> Any:
         return _first(await self.write(*commands, holding=holding))
 
-    async def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
-        popped: list[Any] = await self.run(self._pop, name, check_timeout(timeout), holding)
-        return popped
+    async def pop(self, pop: Pop, *, timeout: Seconds | None, holding: FencingToken | None) -> Element:
+        steps, result = pop.steps(self, check_timeout(timeout), holding), None
+        while True:
+            try:
+                call = steps.send(result)
+            except StopIteration as stop:
+                element: Element = stop.value
+                return element
+            result = await self.run(*call)
+
+    async def take(self, pop: Pop, *, holding: FencingToken | None) -> Element:
+        return await self.pop(pop, timeout=0, holding=holding)
 
     def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
         return AsyncElementIterator(self.read, pager, decode)
@@ -107,17 +119,40 @@ class AsyncAccess:
             raise lock_lost_error(fences[0])
         return _replies(result.results)
 
-    async def _pop(self, name: bytes, timeout: float | None, holding: FencingToken | None) -> list[Any]:
-        if timeout == 0:
-            return _as_list(*await self._write([(name,)], holding))
-        if holding is not None:
-            raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
-        # Imported here, because the simulator uses buckets without trio.
+    # The steps of a pop. Some import their functions, because the simulator uses buckets without trio.
+
+    async def _peek(self, pop: Pop, min_revision: int | None) -> Element:
+        """Return the element that *pop* would take, if that is certain."""
+        try:
+            found = list(await self._checked_backend().query(self.target.query(pop.peek), min_revision))
+        except (NoLeader, WrongType):
+            if min_revision is None:
+                raise
+            return []  # The local copy is missing or may be stale, so the pop decides.
+        return as_element(found[0]) if len(found) == 1 else []
+
+    async def _peek_briefly(self, pop: Pop, min_revision: int | None) -> Element:
+        """Like ``_peek``, for a blocking pop, which outlasts an outage and must keep its timeout."""
+        from huton._runtime.backend.blocking import try_briefly
+
+        return await try_briefly(partial(self._peek, pop, min_revision)) or []
+
+    async def _wait_and_pop(self, name: bytes, timeout: float | None) -> Element:
         from huton._runtime.backend.blocking import blocking_pop
 
         words = (b"B" + name, self.target.key, b"0")
         reply = await blocking_pop(self._checked_backend(), self.target.bucket, words, timeout)
-        return _as_list(reply)[1:]  # The reply begins with the key.
+        return as_element(reply)[1:]  # The reply begins with the key.
+
+    async def _put_back(self, command: Command) -> None:
+        from huton._runtime.backend.blocking import undo_pop
+
+        await undo_pop(self.backend, TransactionCommand((), self.target.operations([command], VALUE_BYTES_CAP)))
+
+    async def _pause(self, timeout: float | None) -> None:
+        from huton._runtime.backend.blocking import pause_after_failure
+
+        await pause_after_failure(timeout)
 
 
 @attrs.frozen
@@ -141,9 +176,21 @@ class BlockingAccess:
     def send(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> Any:
         return _first(self.write(*commands, holding=holding, timeout=timeout))
 
-    def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
-        popped: list[Any] = self.run(None, self.inner._pop, name, check_timeout(timeout), holding)
-        return popped
+    def pop(self, pop: Pop, *, timeout: Seconds | None, holding: FencingToken | None) -> Element:
+        return self._run_steps(pop.steps(self.inner, check_timeout(timeout), holding), None)
+
+    def take(self, pop: Pop, *, holding: FencingToken | None, timeout: Seconds | None) -> Element:
+        return self._run_steps(pop.steps(self.inner, 0, holding), timeout)
+
+    def _run_steps(self, steps: PopSteps, timeout: Seconds | None) -> Element:
+        result = None
+        while True:
+            try:
+                call = steps.send(result)
+            except StopIteration as stop:
+                element: Element = stop.value
+                return element
+            result = self.run(timeout, *call)
 
     def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
         return ElementIterator(partial(self.read, timeout=timeout), pager, decode)
@@ -184,11 +231,20 @@ class TransactionAccess(ViewAccess):
     def send(self, *commands: Command) -> None:
         self.run(self._send, commands)
 
-    def pop(self, name: bytes) -> list[Any]:
-        return _as_list(*self.write((name,)))
+    def pop(self, pop: Pop) -> Element:
+        if pop.coder.is_raw:
+            return as_element(self.write(*pop.commands)[0])
+        decoded = pop.decode(self.target, as_element(self.run(self._preview, pop.commands)[0]))
+        self.write(*pop.commands)  # It takes the same element, or raises ``Conflict``.
+        return decoded
+
+    take = pop
+
+    def _preview(self, commands: Sequence[Command]) -> list[Any]:
+        return self.reader.run(self.read_steps(commands))
 
     def _query(self, command: Command) -> Any:
-        return self.reader.run(self.read_steps([command]))[0]
+        return self._preview([command])[0]
 
     def _write(self, commands: Sequence[Command]) -> list[Any]:
         return self.reader.run(self.write_steps(commands))
@@ -227,8 +283,3 @@ def _replies(results: Sequence[object]) -> list[Any]:
 def _first(replies: list[Any]) -> Any:
     """Return the first reply. An empty batch has no command, and counts 0 elements."""
     return replies[0] if replies else 0
-
-
-def _as_list(reply: Any) -> list[Any]:
-    """Return the reply to a pop as a list: empty, an element, or a member and its score."""
-    return [] if reply is None else reply if isinstance(reply, list) else [reply]

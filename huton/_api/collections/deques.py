@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from huton._api.arguments import Seconds
 from huton._api.codecs import Coder
@@ -13,6 +13,7 @@ from huton._api.collections.access import AsyncAccess
 from huton._api.collections.arguments import element_words, index_word, range_words
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ListPager
+from huton._api.collections.pops import Pop
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
@@ -120,16 +121,21 @@ class StoredDeque(Handle[V, Any]):
 
     async def pop(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the rightmost element; see ``popleft``."""
-        if not (popped := await self._access.pop(b"RPOP", timeout=timeout, holding=holding)):
+        if not (popped := await self._access.pop(Pop(b"RPOP", self._coder), timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty deque")
-        return self._decode(popped[0])
+        return cast("V", popped[0])
 
     async def popleft(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the leftmost element.
 
         If a pop with a *timeout* is cancelled, huton puts its element back. Any other pop is an ordinary write: if it
-        is cancelled or raises ``OutcomeUnknown``, it may have removed an element. A popped element is also lost if the
-        codec cannot decode it. Each node serves its waiting callers in order of arrival.
+        is cancelled or raises ``OutcomeUnknown``, it may have removed an element. Each node serves its waiting callers
+        in order of arrival.
+
+        An element that the codec cannot decode stays, and the error names the call that removes it. A pop with a
+        *timeout* raises that error after a pause of up to a second, so that a consumer's loop does not spin. If the
+        element arrives during the call, huton pops it and puts it back. Its key then gets the *ttl* of this handle, or
+        no TTL if the pop has emptied it.
 
         Args:
             timeout: how many seconds to wait for an element if the deque is empty. None waits indefinitely.
@@ -137,10 +143,11 @@ class StoredDeque(Handle[V, Any]):
 
         Raises:
             IndexError: the deque is still empty after *timeout*.
+            InvalidRequest: the codec cannot decode the element.
         """
-        if not (popped := await self._access.pop(b"LPOP", timeout=timeout, holding=holding)):
+        if not (popped := await self._access.pop(Pop(b"LPOP", self._coder), timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty deque")
-        return self._decode(popped[0])
+        return cast("V", popped[0])
 
     async def set(self, index: int, value: V, *, holding: FencingToken | None = None) -> None:
         """Replace the element at *index*.

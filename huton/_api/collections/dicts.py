@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Generic, TypeVar, overload
+from typing import Generic, TypeVar, cast, overload
 
 from huton._api.arguments import Items, Key
 from huton._api.codecs import Coder
@@ -11,6 +11,7 @@ from huton._api.collections.access import AsyncAccess
 from huton._api.collections.arguments import batch, element_words, pair_list
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ScanPager
+from huton._api.collections.pops import Pop
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 from huton._util.signatures import MISSING, K
@@ -137,12 +138,12 @@ class StoredDict(Handle[V, K], Generic[V, K]):
 
         Raises:
             KeyError: there is no such field, and no *default* is given.
+            InvalidRequest: the codec cannot decode the value, which stays; see ``StoredDeque.popleft``.
         """
-        encoded = self._coder.encode_key(field)
-        data, _ = await self._access.write((b"HGET", encoded), (b"HDEL", encoded), holding=holding)
-        if data is None and default is MISSING:
+        popped = await self._access.take(Pop(b"HDEL", self._coder, (self._coder.encode_key(field),)), holding=holding)
+        if not popped and default is MISSING:
             raise KeyError(field)
-        return default if data is None else self._coder.decode(encoded, data)
+        return cast("V", popped[0]) if popped else default
 
     async def delete(self, *fields: Key, holding: FencingToken | None = None) -> int:
         """Delete up to 250,000 *fields*, and return how many of them existed."""

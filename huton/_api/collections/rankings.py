@@ -14,6 +14,7 @@ from huton._api.collections.access import AsyncAccess
 from huton._api.collections.arguments import ScoreCondition, batch, pair_list, range_words, score_options, score_word
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import score_pager
+from huton._api.collections.pops import Pop
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
@@ -153,15 +154,15 @@ class StoredRanking(Handle[V, Any]):
         Raises:
             IndexError: the ranking is still empty after *timeout* seconds.
         """
-        if not (popped := await self._access.pop(b"ZPOPMIN", timeout=timeout, holding=holding)):
+        if not (popped := await self._access.pop(Pop(b"ZPOPMIN", self._coder), timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty ranking")
-        return self._decode_scored(popped)
+        return popped[0], popped[1]
 
     async def pop_max(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> tuple[V, float]:
         """Remove the member with the highest score, and return ``(member, score)``; see ``pop_min``."""
-        if not (popped := await self._access.pop(b"ZPOPMAX", timeout=timeout, holding=holding)):
+        if not (popped := await self._access.pop(Pop(b"ZPOPMAX", self._coder), timeout=timeout, holding=holding)):
             raise IndexError("pop from an empty ranking")
-        return self._decode_scored(popped)
+        return popped[0], popped[1]
 
     async def clear(self, *, holding: FencingToken | None = None) -> None:
         """Remove all members, however many there are."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from huton._api.codecs import Coder
 from huton._api.collections.access import AsyncAccess
 from huton._api.collections.arguments import batch, element_words
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ScanPager
+from huton._api.collections.pops import Pop
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 
@@ -80,11 +81,11 @@ class StoredSet(Handle[V, Any]):
 
         Raises:
             KeyError: the set is empty.
+            InvalidRequest: the codec cannot decode the member, which stays; see ``StoredDeque.popleft``.
         """
-        [data] = await self._access.write((b"SPOP",), holding=holding)
-        if data is None:
+        if not (popped := await self._access.take(Pop(b"SPOP", self._coder), holding=holding)):
             raise KeyError("pop from an empty set")
-        return self._decode(data)
+        return cast("V", popped[0])
 
     async def clear(self, *, holding: FencingToken | None = None) -> None:
         """Remove all members, however many there are."""

@@ -7,12 +7,12 @@ result arrives.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import trio
 
@@ -29,8 +29,16 @@ from huton.core.replica import Overtaken
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import HutonError, NoLeader, Overloaded, StorageFull
 
+T = TypeVar("T")
+
 GRACE_S: Final = 5.0
 """How long a call still waits, after its timeout or a long command, for the outcome of a pop that it has submitted."""
+
+PEEK_S: Final = 0.25
+"""How long a blocking pop waits to learn which element it would take."""
+
+FAILURE_PAUSE_S: Final = 1.0
+"""How long a blocking pop pauses before it reports an element that stays. The caller's next pop will meet it again."""
 
 on_discard: Final[ContextVar[Callable[[Callable[[], None]], None] | None]] = ContextVar("on_discard", default=None)
 """Set in a task that works for a caller in another thread. That caller may stop waiting after the task has returned.
@@ -68,6 +76,50 @@ async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...]
             if reply is not None or is_last:
                 return reply
     return None
+
+
+async def try_briefly(read: Callable[[], Awaitable[T]]) -> T | None:
+    """Return the result of *read*, or None if the node does not serve it within ``PEEK_S``."""
+    with trio.move_on_after(PEEK_S), suppress(NoLeader, Overloaded):
+        return await read()
+    return None
+
+
+async def pause_after_failure(timeout: float | None) -> None:  # noqa: ASYNC109  # the timeout of the pop
+    """Sleep for ``FAILURE_PAUSE_S``, but not for longer than *timeout*."""
+    await trio.sleep(FAILURE_PAUSE_S if timeout is None else min(timeout, FAILURE_PAUSE_S))
+
+
+async def undo_pop(backend: Backend, command: Command) -> None:
+    """Write *command*, which puts an element back. After ``GRACE_S`` or a cancellation, that continues by itself."""
+    node, done = cast("NodeBackend", backend), trio.Event()
+
+    async def write(allow_close: Callable[[], None]) -> None:
+        try:
+            await _write_all(node, [command])
+        finally:
+            done.set()
+            allow_close()
+
+    node.start_soon(write, node.held_leases.delay_close())
+    with trio.move_on_after(GRACE_S):
+        await done.wait()
+
+
+async def _write_all(backend: NodeBackend, commands: Iterable[Command]) -> None:
+    # Other errors mean that the node is closing, or that a remote client's session has expired.
+    with suppress(HutonError, trio.ClosedResourceError):
+        for command in commands:
+            while True:
+                with suppress(NoLeader, Overloaded, StorageFull):
+                    await _write(backend, command)
+                    break
+                await trio.sleep(RETRY_NS / 1e9)
+
+
+async def _write(backend: NodeBackend, command: Command) -> bytes:
+    # An unknown outcome could hide a popped element, so the backend retries until it knows the outcome.
+    return await backend.submit(RetriedCommand(partial(encode_command, command)))
 
 
 async def _wait_for_turn(waiter: PopWaiter, deadline: float) -> bool:
@@ -125,7 +177,7 @@ class _Attempt:
     async def _submit(self, allow_close: Callable[[], None]) -> None:
         self._error = Closed("this node is closed")
         try:
-            result = decode_result(await self._write(self._call))
+            result = decode_result(await _write(self._backend, self._call))
             assert isinstance(result, CallResult)
             self._reply, self._error = decode_reply(result.reply), None
             self._popped = find_popped(self._call.words, self._reply)
@@ -140,20 +192,7 @@ class _Attempt:
     async def _put_back(self, allow_close: Callable[[], None]) -> None:
         popped, self._popped = self._popped, None
         try:
-            # Other errors mean that the node is closing, or that a remote client's session has expired.
-            with suppress(HutonError, trio.ClosedResourceError):
-                for part in () if popped is None else popped.split():
-                    await self._write_until_accepted(PutBack(self._call.bucket, part))
+            parts = () if popped is None else popped.split()
+            await _write_all(self._backend, [PutBack(self._call.bucket, part) for part in parts])
         finally:
             allow_close()
-
-    async def _write_until_accepted(self, command: Command) -> None:
-        while True:
-            with suppress(NoLeader, Overloaded, StorageFull):
-                await self._write(command)
-                return
-            await trio.sleep(RETRY_NS / 1e9)
-
-    async def _write(self, command: Command) -> bytes:
-        # An unknown outcome could hide a popped element, so the backend retries until it knows the outcome.
-        return await self._backend.submit(RetriedCommand(partial(encode_command, command)))

@@ -207,15 +207,14 @@ def test_an_embedded_lock_and_watch_are_invalid_in_a_child(tmp_path: Path) -> No
 
 def test_a_view_on_trio_stays_with_the_parent(path: Path, shared: Node) -> None:
     async def main() -> None:
-        async with huton.open_node(make_config(path)) as node:
-            async with node.view() as opened:
+        async with huton.open_node(make_config(path)) as node, node.view() as opened:
 
-                def in_child() -> None:
-                    with pytest.raises(huton.WrongProcess):
-                        opened.buckets()
-                    opened.close()
-
-                with forked_child(in_child):
+            def in_child() -> None:
+                with pytest.raises(huton.WrongProcess):
                     opened.buckets()
+                opened.close()
+
+            with forked_child(in_child):
+                opened.buckets()
 
     trio.run(main)

@@ -68,7 +68,7 @@ def test_concurrent_calls_take_turns(run):
             for _ in range(10):
                 group.start_soon(pop)
         assert popped == list(range(10))
-        assert len(queries) == 10  # No call had to begin again.
+        assert len(queries) == 2 * 10  # Each pop first looks at its element, and no call had to begin again.
 
     run(main)
 
@@ -195,7 +195,8 @@ def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address):
                 with anyio.CancelScope() as scope:
                     scope.cancel()
                     await task.using(key="c", transaction=transaction).aenqueue("cancelled")
-                assert await tasks.aruns() == []
+                with huton.outside_transaction():
+                    assert await tasks.aruns() == []
             assert len(await tasks.aruns()) == 2
             await tasks.awork(burst=True)
             assert sorted(calls) == ["latest", "once"]
@@ -300,7 +301,7 @@ def test_entry_shows_the_ttl_that_a_write_has_kept(run):
             entries = [*await joined.get_many(["a", "new"]), *await joined.scan("b")]
             assert [0 < entry.ttl <= 3600 for entry in entries] == [True, False, True]
             with huton.outside_transaction():
-                await bucket.set("a", 2)  # The transaction has not read the value, so it does not conflict.
+                await bucket.set("a", 2, ttl="keep")  # The transaction has read only the TTL, so it does not conflict.
         assert await bucket.get("a") == 1
 
     run(main)
@@ -311,10 +312,11 @@ def test_increment_checks_its_condition_before_the_type_of_the_key(run):
     async def main(node, bucket):
         await bucket.as_set("s").add(1)
         async with node.transaction() as transaction:
-            for each in (bucket, bucket.within(transaction)):
-                with pytest.raises(huton.CompareFailed):
-                    await each.increment("s", only_if="absent")
-                with pytest.raises(huton.WrongType):
-                    await each.increment("s", only_if="present")
+            with huton.outside_transaction():
+                for each in (bucket, bucket.within(transaction)):
+                    with pytest.raises(huton.CompareFailed):
+                        await each.increment("s", only_if="absent")
+                    with pytest.raises(huton.WrongType):
+                        await each.increment("s", only_if="present")
 
     run(main)

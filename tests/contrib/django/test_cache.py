@@ -170,6 +170,14 @@ def test_incr_refuses_missing_keys_and_text(cache: Any, delta: float) -> None:
     assert cache.get_many(["missing", "text"]) == {"text": "1"}
 
 
+def test_the_cache_works_inside_a_transaction(cache: Any) -> None:
+    with get_node().transaction():
+        cache.set("n", 1)
+
+        assert (cache.incr("n"), cache.incr("n", 0.5), cache.get("n")) == (2, 2.5, 2.5)
+        assert (cache.get_many(["n"]), cache.delete("n")) == ({"n": 2.5}, True)
+
+
 def test_add_and_incr_are_atomic(site: None, api: Any) -> None:
     def work(_: int) -> tuple[bool, int, float]:
         cache = api(caches["default"])

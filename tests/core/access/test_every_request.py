@@ -202,8 +202,8 @@ async def put_and_take(node: huton.Node, name: bytes) -> None:
         await (await queue.take()).ack()
 
 
-def read_in_view(node: huton.Node, bucket: bytes) -> None:
-    with node.view() as view:
+async def read_in_view(node: huton.Node, bucket: bytes) -> None:
+    async with node.view() as view:
         view.bucket(bucket).get("k")
 
 
@@ -228,7 +228,6 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Node.backup": ("read all", lambda node, b: first(node.backup())),
     "Node.buckets": ("read", lambda node, b: node.buckets()),
     "Node.view": ("read bucket", lambda node, b: read_in_view(node, b.name)),
-    "Node.view_local": ("read bucket", lambda node, b: node.view_local().bucket(b.name).count()),
     "Node.lead": ("write bucket", lambda node, b: first(node.lead(b.name + b"/lead", ttl=DEADLINE_S))),
     "Node.lock": ("write bucket", lambda node, b: enter(node.lock(b.name + b"/lock", ttl=DEADLINE_S))),
     "Node.publish": ("write bucket", lambda node, b: node.publish(b.name + b"/news", b"1")),
@@ -284,7 +283,7 @@ async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
     async with connect(servers, user) as node:
         for name, (needs, call) in CALLS.items():
             was_denied = False
-            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError):
+            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError, huton.WrongType):
                 try:
                     if inspect.isawaitable(result := call(node, node.bucket(bucket))):
                         await result

@@ -161,11 +161,8 @@ class ViewReads:
     client: ThreadClient
 
     def run(self, bucket: str, call: Call) -> Any:
-        def read():
-            with self.client.node.view() as view:
-                return normalize(call, without_min_revision(call).on(view.bucket(bucket)))
-
-        return self.client.call(read)
+        with self.client.entering(self.client.node.view) as view:
+            return self.client.call(lambda: normalize(call, without_min_revision(call).on(view.bucket(bucket))))
 
 
 def without_min_revision(call: Call) -> Call:

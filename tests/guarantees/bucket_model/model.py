@@ -122,7 +122,7 @@ class Model:
         return [entry.key for entry in self.scan(prefix, **bounds)]
 
     def items(self, prefix, **bounds):
-        return [(entry.key, entry.value) for entry in self.scan(prefix, **bounds) if entry.type == "string"]
+        return [(key, self.get(key)) for key in self.keys(prefix, **bounds)]
 
     def values(self, prefix, **bounds):
         return [value for _, value in self.items(prefix, **bounds)]

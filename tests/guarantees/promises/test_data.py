@@ -128,6 +128,12 @@ async def test_reads_see_acknowledged_writes(trial):
         with suppress(huton.NoLeader):
             record("get", call, output=await node.bucket("data").get("key"))
 
+    async def read_in_view(node):
+        call = time.monotonic_ns()
+        with suppress(huton.NoLeader):
+            async with node.view() as view:
+                record("get", call, output=view.bucket("data").get("key"))
+
     async def read_at_revision(node, revision):
         with suppress(huton.NoLeader):
             assert (await node.bucket("data").get_entry("key", min_revision=revision)).mod_revision >= revision
@@ -147,6 +153,7 @@ async def test_reads_see_acknowledged_writes(trial):
     async def keep_reading(group):
         while not is_over:
             group.start_soon(read, trial.node)
+            group.start_soon(read_in_view, trial.node)
             group.start_soon(read_at_revision, trial.node, revisions[-1])
             await anyio.sleep(0.6)
 
@@ -164,6 +171,7 @@ async def test_reads_see_acknowledged_writes(trial):
             assert bucket.get_entry_local("key").mod_revision >= (outcome.revision or 0)
             await trial.elsewhere(read)
             await trial.elsewhere(overwrite, b"last")
+            await read_in_view(trial.node)
             await read(trial.node)
             assert view.bucket("data").get("key") == b"first"
         is_over = True

@@ -18,7 +18,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import attrs
 
@@ -350,9 +350,9 @@ class TransactionBuffer:
 
     def read(self, query: Query[R]) -> Steps[R]:
         """Like ``evaluate``, for a caller that may access the TTLs of the entries."""
-        result: Any = yield from self.evaluate(query)  # Any: mypy does not infer R from the class of the query
+        result = yield from self.evaluate(query)
         if self.tracks_ttls and isinstance(query, (EntriesQuery, ScanQuery)) and not isinstance(query, PageScan):
-            result = yield from self._track_ttls(query.bucket, result)
+            yield from self._track_ttls(query.bucket, cast("list[KeyValue | None]", result))
         return result
 
     def evaluate(self, query: Query[R]) -> Steps[R]:
@@ -455,13 +455,13 @@ class TransactionBuffer:
         pending = self._writes.get(bucket, {}).get(key)
         if pending is not None and pending.keep_ttl:
             yield from self._get_stored(bucket, (key,))
-        (entry,) = yield from self.get(bucket, (key,))
+        entries = yield from self.get(bucket, (key,))
         if self.tracks_ttls:
-            (entry,) = yield from self._track_ttls(bucket, [entry])
-        return None if entry is None else entry.ttl
+            yield from self._track_ttls(bucket, entries)
+        return None if entries[0] is None else entries[0].ttl
 
-    def _track_ttls(self, bucket: bytes, entries: list[KeyValue | None]) -> Steps[list[KeyValue | None]]:
-        """Make the *entries* of the last read add a condition when their TTL is accessed, if that is the stored TTL.
+    def _track_ttls(self, bucket: bytes, entries: list[KeyValue | None]) -> Steps[None]:
+        """Replace the *entries* of the last read with ones that add a condition when a stored TTL is accessed.
 
         The condition needs the exact expiry time. An entry has only the remaining time, so that takes a further query.
         """
@@ -493,7 +493,6 @@ class TransactionBuffer:
                     current = attrs.evolve(entry, ttl=remaining_ns(found.expiry, cluster_time) / 1e9 or inf)
                 condition = AtRevision(bucket, key, (0,)) if found is None else ExpiryIs(bucket, key, found.expiry)
                 entries[position] = track(current, partial(note, condition, latest))
-        return entries
 
     def _fetch_kept_ttls(self, bucket: bytes, keys: Sequence[bytes]) -> Steps[None]:
         """Fetch the stored TTLs that the buffered writes of *keys* keep. The keys do not count as read."""

@@ -383,11 +383,12 @@ async def test_a_refused_commit_names_its_cause_and_keeps_a_valid_job(cluster, c
     with pytest.raises(error):
         async with transaction:
             transaction.bucket("b").increment("n")
-            await {
-                "key": lambda: node.bucket("b").set("n", b"5"),
-                "lock": lock.release,
-                "job": lambda: node.queue("q").delete(job.id),
-            }[cause]()
+            with huton.outside_transaction():
+                await {
+                    "key": lambda: node.bucket("b").set("n", b"5"),
+                    "lock": lock.release,
+                    "job": lambda: node.queue("q").delete(job.id),
+                }[cause]()
 
     with pytest.raises(LeaseLost) if cause == "job" else nullcontext():
         job.check()

@@ -1,0 +1,114 @@
+"""Pops that keep an element which the codec cannot decode.
+
+A pop first decodes the element that it is about to take, from a local read. If that fails, it writes nothing. Checking
+and taking in one transaction would make all consumers and producers conflict, so the pop can still get another element,
+from a race or after a wait. If that one does not decode, the pop puts it back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+import attrs
+
+from huton._api.codecs import Coder
+from huton._api.collections.arguments import Command, score_word
+from huton._api.collections.target import Target
+from huton._runtime.backend.fencing import FencingToken
+from huton.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from huton._api.collections.access import AsyncAccess
+
+# Any, throughout this module: the replies to commands, and decoded elements.
+
+Element: TypeAlias = list[Any]
+"""What a pop returns: nothing, an element, or a member and its score."""
+
+PopSteps: TypeAlias = Generator[tuple[Any, ...], Any, Element]
+"""Yields the async methods to call in the node's event loop, each with its arguments, and receives their results."""
+
+SHOWN_BYTES_MAX: Final = 200
+"""An error shows at most this much of a member of a set."""
+
+
+class _Kind(NamedTuple):
+    peek: Command
+    put_back: Command
+    removal: str
+
+
+KINDS: Final = {
+    b"LPOP": _Kind((b"LRANGE", b"0", b"0"), (b"LPUSH",), "as_deque({key!r}).popleft()"),
+    b"RPOP": _Kind((b"LRANGE", b"-1", b"-1"), (b"RPUSH",), "as_deque({key!r}).pop()"),
+    b"ZPOPMIN": _Kind((b"ZRANGE", b"0", b"0"), (b"ZADD", b"NX"), "as_ranking({key!r}).pop_min()"),
+    b"ZPOPMAX": _Kind((b"ZRANGE", b"-1", b"-1"), (b"ZADD", b"NX"), "as_ranking({key!r}).pop_max()"),
+    b"SPOP": _Kind((b"SRANDMEMBER", b"2"), (b"SADD",), "as_set({key!r}).discard({member})"),
+    b"HDEL": _Kind((b"HMGET",), (b"HSETNX",), "as_dict({key!r}).delete({field[0]!r})"),
+}
+"""For each command that pops: the read whose only result it would take, the write that undoes it, and the advice."""
+
+
+@attrs.frozen
+class Pop:
+    """A pop with the command *name*. For a dict, *field* has the field."""
+
+    name: bytes
+    coder: Coder[Any, Any]
+    field: tuple[bytes, ...] = ()
+
+    @property
+    def commands(self) -> list[Command]:
+        """The commands that pop. The first reply has the element."""
+        return [(b"HGET", *self.field), (self.name, *self.field)] if self.field else [(self.name,)]
+
+    @property
+    def peek(self) -> Command:
+        return *KINDS[self.name].peek, *self.field
+
+    def steps(self, access: AsyncAccess, wait: float | None, holding: FencingToken | None) -> PopSteps:
+        """Pop an element, and return it decoded. *wait* is the timeout of a blocking pop."""
+        if wait != 0 and holding is not None:
+            raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
+        seen: Element = []
+        decoded, popped, target = seen, seen, access.target
+        try:
+            for min_revision in () if self.coder.is_raw else (0, None):  # A stale read must not cause an error.
+                seen = yield access._peek if wait == 0 else access._peek_briefly, self, min_revision
+                try:
+                    decoded = self.decode(target, seen)
+                    break
+                except InvalidRequest:
+                    if min_revision is None:
+                        raise
+            if wait == 0:
+                popped = as_element((yield access._write, self.commands, holding)[0])
+            else:
+                popped = yield access._wait_and_pop, self.name, wait
+            return [*decoded[:1], *popped[1:]] if popped[:1] == seen[:1] else self.decode(target, popped)
+        except InvalidRequest:  # From the codec, because the errors of the methods do not enter this generator.
+            if popped:
+                scores = map(score_word, popped[1:])
+                yield access._put_back, (*KINDS[self.name].put_back, *self.field, *scores, popped[0])
+            if wait != 0:
+                yield access._pause, wait
+            raise
+
+    def decode(self, target: Target, element: Element) -> Element:
+        """Decode the first item of *element*, if it has one."""
+        try:
+            return [*[self.coder.decode((*self.field, target.key)[0], data) for data in element[:1]], *element[1:]]
+        except InvalidRequest as error:
+            data = element[0]
+            member = repr(data[:SHOWN_BYTES_MAX]) + "..." * (len(data) > SHOWN_BYTES_MAX)
+            call = KINDS[self.name].removal.format(key=target.key, field=self.field, member=member)
+            raise InvalidRequest(
+                f"{error}; the element stays. To remove it, use the bucket without a codec: "
+                f"node.bucket({target.bucket!r}).{call}"
+            ) from error.__cause__
+
+
+def as_element(reply: Any) -> Element:
+    """Convert the *reply* to a pop."""
+    return [] if reply is None else reply if isinstance(reply, list) else [reply]
