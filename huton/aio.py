@@ -1203,14 +1203,17 @@ class Bucket:
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[bytes]:
-        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        """Return a lazy iterator over the values in a key range; see ``keys``.
+
+        Like ``get``, it raises ``WrongType`` for a key that holds a collection. It can then continue with the next key.
+        """
         query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``values``."""
         query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
 
@@ -2057,13 +2060,15 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
     modify them.
 
-    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+    Reading a value raises ``InvalidRequest`` if the codec cannot decode it, and ``WrongType`` if the key holds a
+    collection. The mirror stays open. ``copy``, ``values`` and ``items`` read all values, but ``keys``, ``len``, ``in``
+    and iteration read none.
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
 
-    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
-    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
+    During a reset of its watch, the mirror keeps the old contents until the new ones are complete. ``dict(mirror)``
+    reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
     def __init__(self, inner: inner_mirror.Mirror[KeyT, V], loop: Loop) -> None:
@@ -2085,7 +2090,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     @property
     def undecodable(self) -> dict[KeyT, str]:
-        """The keys that are left out because the codec cannot decode their values, each with the error message."""
+        """The keys whose values raise an error when they are read, each with the error message."""
         return self._inner.undecodable
 
     @overload
@@ -2103,7 +2108,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         return self._inner.copy()
 
     def keys(self) -> KeysView[KeyT]:
-        """Return the keys of a ``copy``, which later changes do not affect."""
+        """Return the keys at one revision. Later changes do not affect the result."""
         return self._inner.keys()
 
     def values(self) -> ValuesView[V]:
@@ -2116,6 +2121,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     def __getitem__(self, key: Key) -> V:
         return self._inner[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._inner
 
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self._inner)

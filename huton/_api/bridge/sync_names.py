@@ -37,6 +37,7 @@ from huton._api.collections.arguments import (
     score_word,
 )
 from huton._api.collections.pages import ListPager, ScanPager, score_pager
+from huton._api.collections.pops import Pop
 from huton._api.collections.views_and_transactions import (
     DequeView,
     DictView,

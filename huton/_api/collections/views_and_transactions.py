@@ -6,7 +6,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, cast, overload
 
 from huton._api.arguments import Items, Key, check_flag
 from huton._api.codecs import Coder
@@ -23,6 +23,7 @@ from huton._api.collections.arguments import (
 )
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ListPager, ScanPager, score_pager
+from huton._api.collections.pops import Pop
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton._util.signatures import MISSING, K
@@ -144,11 +145,10 @@ class TransactionDict(DictView[V, K]):
 
     def pop(self, field: Key, default: D = MISSING) -> V | D:
         """See ``StoredDict.pop``."""
-        encoded = self._coder.encode_key(field)
-        data, _ = self._access.write((b"HGET", encoded), (b"HDEL", encoded))
-        if data is None and default is MISSING:
+        popped = self._access.take(Pop(b"HDEL", self._coder, (self._coder.encode_key(field),)))
+        if not popped and default is MISSING:
             raise KeyError(field)
-        return default if data is None else self._coder.decode(encoded, data)
+        return cast("V", popped[0]) if popped else default
 
     def delete(self, *fields: Key) -> None:
         """See ``StoredDict.delete``. The transaction does not read the key, and gets no result."""
@@ -233,10 +233,9 @@ class TransactionSet(SetView[V]):
 
     def pop(self) -> V:
         """See ``StoredSet.pop``."""
-        [data] = self._access.write((b"SPOP",))
-        if data is None:
+        if not (popped := (self._access.take(Pop(b"SPOP", self._coder)))):
             raise KeyError("pop from an empty set")
-        return self._decode(data)
+        return cast("V", popped[0])
 
     def clear(self) -> None:
         """See ``StoredSet.clear``. The transaction does not read the key, and gets no result."""
@@ -344,15 +343,15 @@ class TransactionDeque(DequeView[V]):
 
     def pop(self) -> V:
         """See ``StoredDeque.pop``."""
-        if not (popped := (self._access.pop(b"RPOP"))):
+        if not (popped := (self._access.pop(Pop(b"RPOP", self._coder)))):
             raise IndexError("pop from an empty deque")
-        return self._decode(popped[0])
+        return cast("V", popped[0])
 
     def popleft(self) -> V:
         """See ``StoredDeque.popleft``."""
-        if not (popped := (self._access.pop(b"LPOP"))):
+        if not (popped := (self._access.pop(Pop(b"LPOP", self._coder)))):
             raise IndexError("pop from an empty deque")
-        return self._decode(popped[0])
+        return cast("V", popped[0])
 
     def set(self, index: int, value: V) -> None:
         """See ``StoredDeque.set``."""
@@ -503,15 +502,15 @@ class TransactionRanking(RankingView[V]):
 
     def pop_min(self) -> tuple[V, float]:
         """See ``StoredRanking.pop_min``."""
-        if not (popped := (self._access.pop(b"ZPOPMIN"))):
+        if not (popped := (self._access.pop(Pop(b"ZPOPMIN", self._coder)))):
             raise IndexError("pop from an empty ranking")
-        return self._decode_scored(popped)
+        return (popped[0], popped[1])
 
     def pop_max(self) -> tuple[V, float]:
         """See ``StoredRanking.pop_max``."""
-        if not (popped := (self._access.pop(b"ZPOPMAX"))):
+        if not (popped := (self._access.pop(Pop(b"ZPOPMAX", self._coder)))):
             raise IndexError("pop from an empty ranking")
-        return self._decode_scored(popped)
+        return (popped[0], popped[1])
 
     def clear(self) -> None:
         """See ``StoredRanking.clear``. The transaction does not read the key, and gets no result."""
