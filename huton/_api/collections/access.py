@@ -232,10 +232,9 @@ class TransactionAccess(ViewAccess):
         self.run(self._send, commands)
 
     def pop(self, pop: Pop) -> Element:
-        if pop.coder.is_raw:
-            return as_element(self.write(*pop.commands)[0])
-        decoded = pop.decode(self.target, as_element(self.run(self._preview, pop.commands)[0]))
-        self.write(*pop.commands)  # It takes the same element, or raises ``Conflict``.
+        replies = self.run(self._preview, pop.commands)
+        decoded = pop.decode(self.target, as_element(replies[0]))
+        self.run(self._send_previewed, pop.commands, replies)
         return decoded
 
     take = pop
@@ -257,10 +256,13 @@ class TransactionAccess(ViewAccess):
     def write_steps(self, commands: Sequence[Command]) -> Steps[list[Any]]:
         """Buffer *commands*, and return their replies."""
         replies = yield from self.read_steps(commands)
+        self._send_previewed(commands, replies)
+        return replies
+
+    def _send_previewed(self, commands: Sequence[Command], replies: list[Any]) -> None:
         if commands[0] == (b"SPOP",):  # At commit, SPOP would choose another member.
             commands = [(b"SREM", member) for member in replies if member is not None]
         self._send(commands)
-        return replies
 
     def _send(self, commands: Sequence[Command]) -> None:
         self.reader.check_open()
