@@ -150,7 +150,8 @@ def test_inherited_objects_are_invalid_in_the_child_and_intact_in_the_parent(nod
                 pass
 
         with forked_child(in_child):
-            bucket.set("other", b"", holding=held)
+            with huton.outside_transaction():
+                bucket.set("other", b"", holding=held)
             assert changes.next(timeout=DEADLINE_S).changes
             assert opened.bucket("inherited").get("n") == b"0"
             list(backup)

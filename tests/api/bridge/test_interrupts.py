@@ -126,9 +126,6 @@ async def run_async(trial: Trial) -> None:
     elif trial.kind == "term":
         async with await anext(trial.manager):
             pass
-    elif trial.kind == "view":
-        with trial.create():
-            pass
     else:
         async with trial.create() as entered:
             trial.body(entered)

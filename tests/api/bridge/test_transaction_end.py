@@ -90,7 +90,8 @@ def test_block_can_be_retried_after_a_conflict(member):
                 with pytest.raises(huton.Conflict) if has_rival else nullcontext():
                     async with transaction:
                         await bucket.within(transaction).increment("n")
-                        await bucket.increment("n" if has_rival else "other", 10)
+                        with huton.outside_transaction():
+                            await bucket.increment("n" if has_rival else "other", 10)
             assert await bucket.get("n") == 11
 
     asyncio.run(main())
