@@ -8,7 +8,7 @@ from a race or after a wait. If that one does not decode, the pop puts it back.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import attrs
 
@@ -18,10 +18,7 @@ from huton._api.collections.target import Target
 from huton._runtime.backend.fencing import FencingToken
 from huton.errors import InvalidRequest
 
-if TYPE_CHECKING:
-    from huton._api.collections.access import AsyncAccess
-
-# Any, throughout this module: the replies to commands, and decoded elements.
+# Any, throughout this module: replies, decoded elements, and the ``AsyncAccess``, which imports this module.
 
 Element: TypeAlias = list[Any]
 """What a pop returns: nothing, an element, or a member and its score."""
@@ -67,7 +64,7 @@ class Pop:
     def peek(self) -> Command:
         return *KINDS[self.name].peek, *self.field
 
-    def steps(self, access: AsyncAccess, wait: float | None, holding: FencingToken | None) -> PopSteps:
+    def steps(self, access: Any, wait: float | None, holding: FencingToken | None) -> PopSteps:
         """Pop an element, and return it decoded. *wait* is the timeout of a blocking pop."""
         if wait != 0 and holding is not None:
             raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
