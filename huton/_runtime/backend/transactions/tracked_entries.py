@@ -47,9 +47,6 @@ class TrackedEntry:
     def __ne__(self, other: object) -> bool:
         return not self == other
 
-    def __hash__(self) -> int:
-        return hash(self._plain)
-
     def __repr__(self) -> str:
         return repr(self._plain)
 
@@ -69,4 +66,4 @@ def track(entry: E, note_read: Callable[[], object]) -> E:
 
 @cache
 def _tracked_class(kind: type) -> Any:
-    return type(kind.__name__, (TrackedEntry, kind), {"__slots__": ("_note_read", "_plain")})
+    return type(kind.__name__, (TrackedEntry, kind), {"__slots__": ("_note_read", "_plain"), "__hash__": kind.__hash__})

@@ -12,7 +12,7 @@ from huton.core.kv.entry import CollectionEntry
 
 ENTRIES = [
     huton.KeyValue(b"key", b"value", 1, 2, 3, 4.0),
-    huton.Entry("key", {"a": 1}, 1, 2, 3, 4.0),
+    huton.Entry("key", "value", 1, 2, 3, 4.0),
     CollectionEntry(b"key", 1, 2, 3, 4.0, type="set", length=5),
 ]
 
@@ -24,6 +24,7 @@ def test_only_the_ttl_and_a_copy_count_as_reads(plain):
 
     assert isinstance(entry, type(plain))
     assert (entry, plain, repr(entry), entry.type, entry.version) == (plain, entry, repr(plain), plain.type, 3)
+    assert entry in {plain}
     assert not reads
     assert entry.ttl == 4
     assert reads
