@@ -60,6 +60,7 @@ from huton._api.bridge.closable import pickle_as_calls
 from huton._api.bridge.forks import NodeLoop, pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import Loop, enter_block
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.deques import StoredDeque
@@ -92,6 +93,7 @@ from huton._api.queues.worker import StopEvent
 from huton._api.rate_limits import RateLimitResult
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
+from huton._api.views import UnopenedView
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken, JobToken
 from huton._runtime.backend.monitoring.metrics import Metrics
@@ -392,11 +394,21 @@ class Node(AsyncClosable):
         """
         return await call(self._loop, self._inner.buckets)
 
-    def view(self) -> View:
-        """Return a read-only snapshot of this node's local copy, which may be stale. Use it as a context manager.
+    def view(self) -> AbstractAsyncContextManager[View]:
+        """Return a read-only snapshot of all data. Enter it with ``async with``.
 
-        For an up-to-date view, call ``await node.wait_ready()`` first. The view then includes every write that
-        returned, on any node, before you called ``wait_ready``.
+        Opening the view is a linearizable read, so it includes every write that returned, on any node, before that.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served, or 64 views are already open on this node.
+            Closed: the node is closed.
+        """
+        return UnopenedView(partial(call, self._loop, self._inner._catch_up), self.view_local)
+
+    def view_local(self) -> View:
+        """Like ``view``, but take the snapshot at once, of this node's local copy, which may be stale.
+
+        Use it in a plain ``with`` block.
 
         Raises:
             NoLeader: this node does not belong to a cluster yet.
@@ -404,7 +416,7 @@ class Node(AsyncClosable):
             Closed: the node is closed.
         """
         loop = pin_to_process(self._loop)
-        return View(loop.run_sync(self._inner.view), loop)
+        return View(loop.run_sync(self._inner.view_local), loop)
 
     def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.
@@ -529,11 +541,12 @@ class Node(AsyncClosable):
             codec, type: see ``bucket``.
 
         Raises:
-            InvalidRequest: an argument is invalid.
+            InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
             NotUpgraded: a member runs an older version.
         """
+        refuse_bypass(self._inner._backend)
         return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
 
     @overload
@@ -680,7 +693,7 @@ class Node(AsyncClosable):
             finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
                 and the block raises ``LeaseLost``.
         """
-        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing, has_scope=True)
         return Transaction(inner, pin_to_process(self._loop))
 
     @overload
@@ -711,7 +724,11 @@ class Node(AsyncClosable):
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
-        transaction. Callers that keep conflicting on a key take turns, across all processes.
+        transaction. An attempt is repeated even if the function has caught the ``Conflict``, or has raised another
+        ``Exception`` since. Callers that keep conflicting on a key take turns, across all processes.
+
+        The function can use buckets, queues and tasks of this cluster only through the transaction; see
+        ``Transaction``.
 
         A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
         their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
@@ -727,7 +744,7 @@ class Node(AsyncClosable):
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
-            InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
+            InvalidRequest: the call is nested in another transaction, or *function* is a generator function.
             LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
@@ -738,7 +755,7 @@ class Node(AsyncClosable):
                 loop, cancelling = (pin_to_process(self._loop), current_task().cancelling())
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(function, transaction, *args)
+                        return await call_async(transaction._inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
                     undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -873,6 +890,8 @@ class Bucket:
     Each method lists only its specific errors. In addition, every write can raise ``InvalidRequest``, ``NoLeader`` or
     ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
     with a size limit, a write can raise ``ValueTooLarge``.
+
+    Inside a transaction, reads and writes raise ``InvalidRequest`` unless they go through ``within``.
 
     Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
@@ -1185,14 +1204,17 @@ class Bucket:
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[bytes]:
-        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        """Return a lazy iterator over the values in a key range; see ``keys``.
+
+        Like ``get``, it raises ``WrongType`` for a key that holds a collection. It can then continue with the next key.
+        """
         query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``values``."""
         query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
         return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
 
@@ -1376,7 +1398,7 @@ class Bucket:
 
 @closes_on_interrupt
 class View:
-    """A read-only snapshot of this node's local copy, used as a context manager. Returned by ``Node.view``.
+    """A read-only snapshot of all data, used as a context manager. Returned by ``Node.view`` and ``view_local``.
 
     Reads need no await. Later writes do not affect the view, so it stays consistent across many reads. A view that is
     no longer referenced is closed.
@@ -1579,6 +1601,11 @@ class Transaction:
     commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
     nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
+    In the block, and in the tasks that it starts, a call through an ordinary bucket, collection, queue or task of the
+    same cluster raises ``InvalidRequest``. So do ``Node.publish`` and a further transaction. To make such a call on
+    purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
+    and Django's cache work as usual, and are not a part of the transaction.
+
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
     """
@@ -1711,18 +1738,24 @@ class Transaction:
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
+        self._inner._end_scope()
         with suppress(Closed, WrongProcess):
             self._loop.run_sync(self._inner.close)
 
     async def __aenter__(self) -> Transaction:
+        self._inner._refuse_nesting()
         await call(self._loop, enter_block, self._inner)
+        self._inner._begin_scope()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            await commit(self._inner, self._loop)
+        try:
+            if error is None:
+                await commit(self._inner, self._loop)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 
@@ -1734,8 +1767,8 @@ class TransactionBucket(BucketView):
     then, a key that the transaction itself has set has revision 0.
 
     ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
-    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
+    client inserts a key there. A transaction can read at most 250,000 keys. A change of only a key's TTL causes a
+    conflict if the transaction has read that TTL, with ``ttl``, ``persist`` or the attribute ``ttl`` of an entry.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
     nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
@@ -2028,13 +2061,15 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
     modify them.
 
-    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+    Reading a value raises ``InvalidRequest`` if the codec cannot decode it, and ``WrongType`` if the key holds a
+    collection. The mirror stays open. ``copy``, ``values`` and ``items`` read all values, but ``keys``, ``len``, ``in``
+    and iteration read none.
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
 
-    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
-    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
+    During a reset of its watch, the mirror keeps the old contents until the new ones are complete. ``dict(mirror)``
+    reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
     def __init__(self, inner: inner_mirror.Mirror[KeyT, V], loop: Loop) -> None:
@@ -2056,7 +2091,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     @property
     def undecodable(self) -> dict[KeyT, str]:
-        """The keys that are left out because the codec cannot decode their values, each with the error message."""
+        """The keys whose values raise an error when they are read, each with the error message."""
         return self._inner.undecodable
 
     @overload
@@ -2074,7 +2109,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         return self._inner.copy()
 
     def keys(self) -> KeysView[KeyT]:
-        """Return the keys of a ``copy``, which later changes do not affect."""
+        """Return the keys at one revision. Later changes do not affect the result."""
         return self._inner.keys()
 
     def values(self) -> ValuesView[V]:
@@ -2088,6 +2123,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     def __getitem__(self, key: Key) -> V:
         return self._inner[key]
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._inner
+
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self._inner)
 
@@ -2100,10 +2138,16 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         mirror._inner._with_coder(coder)
         return mirror
 
-    async def wait(self, revision: int) -> None:
-        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+    async def wait(self, revision: int | None = None) -> None:
+        """Wait until the mirror includes every write that was acknowledged, on any node, before this call.
 
-        If that write changed no key of the mirror, this can take a few seconds.
+        Args:
+            revision: wait only for the writes up to this revision, and do not contact the leader. If that write changed
+                no key of the mirror, this can take a few seconds.
+
+        Raises:
+            InvalidRequest: *revision* is 0, which a write returns inside a transaction.
+            NoLeader, Overloaded: there is no *revision*, and the cluster cannot serve a linearizable read.
         """
         return await call(self._loop, self._inner.wait, revision)
 
@@ -2191,6 +2235,7 @@ class Queue(Generic[V]):
     tries and moves to the dead-letter list.
 
     All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    Inside a transaction they raise ``InvalidRequest``: use ``Transaction.queue`` there.
     """
 
     def __init__(self, inner: inner_queue.Queue[V], loop: Loop) -> None:
@@ -2252,6 +2297,7 @@ class Queue(Generic[V]):
         Raises:
             NoLeader, Overloaded: the timeout has passed, and the cluster cannot confirm that no job is ready.
         """
+        self._inner._checked_backend()
         job = await call(self._loop, partial(self._inner.take, timeout=timeout))
         return None if job is None else Job(job, self._loop)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 from contextlib import suppress
 from copy import copy
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, TypeVar, overload
+from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 from weakref import finalize
 
 import trio
@@ -24,8 +24,9 @@ from huton._util.public import public
 from huton._util.signatures import MIRROR_BYTES_MAX, KeyT
 from huton._util.system.forks import real_pid
 from huton._util.system.loggers import get_logger
-from huton.core.kv.limits import check_revision, describe_value, to_builtin
-from huton.errors import HutonError, InvalidRequest, WrongProcess
+from huton.core.kv.limits import INTEGER_MAX, KEYS_MAX, check_revision, describe_value, to_builtin
+from huton.core.kv.queries import ChangesQuery, TransactionQuery
+from huton.errors import HutonError, InvalidRequest, WrongProcess, WrongType
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 
@@ -38,23 +39,21 @@ log: Final = get_logger("huton.node")
 KEY_OVERHEAD_BYTES: Final = 200
 """What each key adds to the size of a mirror besides its own bytes and those of its value: the Python objects."""
 
-_NOT_DECODED: Final[Any] = object()
 _MISSING: Final[Any] = object()
-"""Markers that stand in for a value of any type."""
+"""A marker that stands in for a value of any type."""
 
 
 class _Slot:
-    """A stored value, and the result of decoding it.
+    """A stored value, which is None for a collection, and the result of decoding it.
 
     The first reader decodes the value, so that the application's codec never runs in the node's thread.
     """
 
-    __slots__ = ("data", "error", "value")
+    __slots__ = ("data", "value")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes | None) -> None:
         self.data = data
-        self.value: Any = _NOT_DECODED  # Any: the decoded value, or _MISSING if decoding failed
-        self.error = ""
+        self.value: Any = _MISSING  # Any: the decoded value
 
 
 class _Contents:
@@ -72,7 +71,8 @@ class _Contents:
             if change.kind == "cleared":
                 changed = dict.fromkeys(slots)
             else:
-                changed[change.key[prefix_length:]] = None if change.value is None else _Slot(change.value)
+                is_removed = change.value is None and change.kind != "changed"
+                changed[change.key[prefix_length:]] = None if is_removed else _Slot(change.value)
         self.size += sum(_size(key, slot) - _size(key, slots.get(key)) for key, slot in changed.items())
         # One ``update`` is atomic, but cannot remove keys. So a removed key is None at first.
         slots.update(changed)
@@ -82,7 +82,7 @@ class _Contents:
 
 
 def _size(key: bytes, slot: _Slot | None) -> int:
-    return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data)
+    return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data or b"")
 
 
 @public("huton")
@@ -96,20 +96,23 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
     modify them.
 
-    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+    Reading a value raises ``InvalidRequest`` if the codec cannot decode it, and ``WrongType`` if the key holds a
+    collection. The mirror stays open. ``copy``, ``values`` and ``items`` read all values, but ``keys``, ``len``, ``in``
+    and iteration read none.
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
 
-    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
-    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
+    During a reset of its watch, the mirror keeps the old contents until the new ones are complete. ``dict(mirror)``
+    reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
-    def __init__(self, watch: Watch, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
+    def __init__(self, watch: Watch, bucket: bytes, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
         self._max_bytes = to_builtin(max_bytes)
         if type(self._max_bytes) is not int or self._max_bytes <= 0:
             raise InvalidRequest(f"max_bytes is {describe_value(self._max_bytes)}: expected a positive integer")
         self._watch = watch
+        self._bucket = bucket
         self._prefix = prefix
         self._backend = backend
         self._coder: Coder[V, KeyT] = make_coder(None)
@@ -141,9 +144,14 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     @property
     def undecodable(self) -> dict[KeyT, str]:
-        """The keys that are left out because the codec cannot decode their values, each with the error message."""
-        slots = self._decoded_slots()
-        return {self._coder.decode_key(key): slot.error for key, slot in slots if slot.value is _MISSING}
+        """The keys whose values raise an error when they are read, each with the error message."""
+        errors = {}
+        for key, slot in self._sorted_slots():
+            try:
+                self._value(key, slot)
+            except (InvalidRequest, WrongType) as error:
+                errors[self._coder.decode_key(key)] = str(error)
+        return errors
 
     # ------------------------------------------------------------------ reads
 
@@ -159,18 +167,16 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         slot = self._slots().get(encoded)
         if slot is None:
             return default
-        if slot.value is _NOT_DECODED:
-            self._decode(encoded, slot)
-        return default if slot.value is _MISSING else slot.value
+        value: V = self._value(encoded, slot) if slot.value is _MISSING else slot.value
+        return value
 
     def copy(self) -> dict[KeyT, V]:
         """Return the contents at one revision, as a dict. Use it to read several keys consistently."""
-        slots = self._decoded_slots()
-        return {self._coder.decode_key(key): slot.value for key, slot in slots if slot.value is not _MISSING}
+        return {self._coder.decode_key(key): self._value(key, slot) for key, slot in self._sorted_slots()}
 
     def keys(self) -> KeysView[KeyT]:
-        """Return the keys of a ``copy``, which later changes do not affect."""
-        return self.copy().keys()
+        """Return the keys at one revision. Later changes do not affect the result."""
+        return dict.fromkeys([self._coder.decode_key(key) for key, _ in self._sorted_slots()]).keys()
 
     def values(self) -> ValuesView[V]:
         """Return the values of a ``copy``, which later changes do not affect."""
@@ -186,11 +192,14 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             raise KeyError(key)
         return value
 
+    def __contains__(self, key: object) -> bool:
+        return self._slots().get(self._coder.encode_key(cast("Key", key))) is not None
+
     def __iter__(self) -> Iterator[KeyT]:
-        return iter(self.copy())
+        return iter(self.keys())
 
     def __len__(self) -> int:
-        return len(self.copy())
+        return sum(slot is not None for slot in self._slots().copy().values())
 
     def _slots(self) -> dict[bytes, _Slot | None]:
         # ``_stop`` sets the error before it drops the contents, so read them in the opposite order.
@@ -201,20 +210,17 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             raise copy(self._error)  # Each raise would extend the traceback of a shared exception.
         return slots
 
-    def _decoded_slots(self) -> list[tuple[bytes, _Slot]]:
+    def _sorted_slots(self) -> list[tuple[bytes, _Slot]]:
         slots = self._slots().copy()
-        present = [(key, slot) for key in sorted(slots) if (slot := slots[key]) is not None]
-        for key, slot in present:
-            if slot.value is _NOT_DECODED:
-                self._decode(key, slot)
-        return present
+        return [(key, slot) for key in sorted(slots) if (slot := slots[key]) is not None]
 
-    def _decode(self, key: bytes, slot: _Slot) -> None:
-        try:
+    def _value(self, key: bytes, slot: _Slot) -> V:
+        if slot.value is _MISSING:
+            if slot.data is None:
+                raise WrongType(f"the key {self._prefix + key!r} holds a collection, which a mirror does not copy")
             slot.value = self._coder.decode(self._prefix + key, slot.data)
-        except InvalidRequest as error:
-            slot.error, slot.value = str(error), _MISSING
-            log.warning("a mirror ignores a key: %s", error)
+        value: V = slot.value
+        return value
 
     def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
         """Make this new mirror decode its keys and values with *coder*, and return it."""
@@ -224,17 +230,58 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     # ------------------------------------------------------------------ following the watch
 
-    async def wait(self, revision: int) -> None:
-        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+    async def wait(self, revision: int | None = None) -> None:
+        """Wait until the mirror includes every write that was acknowledged, on any node, before this call.
 
-        If that write changed no key of the mirror, this can take a few seconds.
+        Args:
+            revision: wait only for the writes up to this revision, and do not contact the leader. If that write changed
+                no key of the mirror, this can take a few seconds.
+
+        Raises:
+            InvalidRequest: *revision* is 0, which a write returns inside a transaction.
+            NoLeader, Overloaded: there is no *revision*, and the cluster cannot serve a linearizable read.
         """
-        revision = check_revision(revision)
+        if revision is None:
+            await self._catch_up()
+        elif (revision := check_revision(revision)) == 0:
+            raise InvalidRequest(
+                "0 is not the revision of a write; inside a transaction, a write has none yet: "
+                "call wait() without an argument after the transaction"
+            )
+        else:
+            await self._wait_for(revision)
+
+    async def _wait_for(self, revision: int) -> None:
         await trio.lowlevel.checkpoint()
         self._slots()
         while self._revision < revision or self._rollbacks != self._backend.held_leases.rollbacks:
             await self._waiters.park()
             self._slots()
+
+    async def _catch_up(self) -> None:
+        self._slots()
+        (goal, _), _, _ = await self._backend.query(TransactionQuery())
+        await self._wait_for(0)
+        while (since := self._revision) < goal:
+            # The watch reports the writes to other keys only every few seconds.
+            if await self._may_have_changed(since):
+                await self._wait_for(since + 1)
+            elif self._revision == since:
+                self._revision = goal
+                self._waiters.unpark_all()
+        self._slots()
+
+    async def _may_have_changed(self, since: int) -> bool:
+        """Return False if no key of the mirror has changed between the revision *since* and a linearizable read."""
+        backend, query = self._backend, ChangesQuery(since, INTEGER_MAX, KEYS_MAX)
+        try:
+            # A node in this process has just made that read, and lists its changes only through ``query_at``.
+            _, _, keys = await backend.query(query) if backend.is_remote else backend.query_at(query, since)
+        except InvalidRequest:  # The member runs an older version.
+            return True
+        return keys is None or any(
+            bucket == self._bucket and (not key or key.startswith(self._prefix)) for bucket, key in keys
+        )
 
     def close(self) -> None:
         """Close the mirror and free its contents. Idempotent."""
@@ -294,7 +341,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
                 "bytes: use a longer prefix, or raise max_bytes"
             )
         if batch.complete:
-            self._contents, self._incoming, self._revision = contents, None, batch.revision
+            # An empty batch can report an older revision than ``_catch_up`` has confirmed.
+            revision = batch.revision if self._incoming else max(self._revision, batch.revision)
+            self._contents, self._incoming, self._revision = contents, None, revision
             self._waiters.unpark_all()
         return batch.complete
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
 
 import trio
@@ -17,6 +18,7 @@ from huton._api.arguments import (
     keys_bytes,
 )
 from huton._api.bucket import Bucket
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import Codec, CodecName, Coder, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucket
 from huton._api.collections.arguments import element_words, pair_list
@@ -29,7 +31,7 @@ from huton._api.rate_limits import RateLimitResult, hit_command, submit_hit
 from huton._api.retries import RetryPolicy, run_with_retries
 from huton._api.subscriptions import Subscription
 from huton._api.transactions import Transaction
-from huton._api.views import View
+from huton._api.views import UnopenedView, View
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import NodeBackend
@@ -43,7 +45,7 @@ from huton.config import Address
 from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.coordination.semaphores import PERMITS_MAX
 from huton.core.kv.limits import check_integer, check_label, check_lock_name
-from huton.core.kv.queries import BucketsQuery
+from huton.core.kv.queries import BucketsQuery, TransactionQuery
 from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.results import CallResult
 
@@ -206,11 +208,21 @@ class Node:
         """
         return await self._backend.query(BucketsQuery())
 
-    def view(self) -> View:
-        """Return a read-only snapshot of this node's local copy, which may be stale. Use it as a context manager.
+    def view(self) -> AbstractAsyncContextManager[View]:
+        """Return a read-only snapshot of all data. Enter it with ``async with``.
 
-        For an up-to-date view, call ``await node.wait_ready()`` first. The view then includes every write that
-        returned, on any node, before you called ``wait_ready``.
+        Opening the view is a linearizable read, so it includes every write that returned, on any node, before that.
+
+        Raises:
+            NoLeader, Overloaded: the read can't be served, or 64 views are already open on this node.
+            Closed: the node is closed.
+        """
+        return UnopenedView(self._catch_up, self.view_local)
+
+    def view_local(self) -> View:
+        """Like ``view``, but take the snapshot at once, of this node's local copy, which may be stale.
+
+        Use it in a plain ``with`` block.
 
         Raises:
             NoLeader: this node does not belong to a cluster yet.
@@ -218,6 +230,10 @@ class Node:
             Closed: the node is closed.
         """
         return View(self._backend.new_snapshot())
+
+    async def _catch_up(self) -> None:
+        """Complete a linearizable read, so that later local reads have all writes from before this call."""
+        await self._backend.query(TransactionQuery())
 
     def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.
@@ -353,11 +369,12 @@ class Node:
             codec, type: see ``bucket``.
 
         Raises:
-            InvalidRequest: an argument is invalid.
+            InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
             NotUpgraded: a member runs an older version.
         """
+        refuse_bypass(self._backend)
         command = publish_command(channel, encode_message(value, codec, type), self._backend.value_bytes_max)
         return (await submit(self._backend, command, CallResult)).revision
 
@@ -502,7 +519,7 @@ class Node:
             finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
                 and the block raises ``LeaseLost``.
         """
-        return Transaction(self._backend, holding, finishing=finishing)
+        return Transaction(self._backend, holding, finishing=finishing, has_scope=True)
 
     @overload
     async def transact(
@@ -532,7 +549,11 @@ class Node:
         """Call *function* with a new transaction and *args*, commit the transaction, and return the function's result.
 
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
-        transaction. Callers that keep conflicting on a key take turns, across all processes.
+        transaction. An attempt is repeated even if the function has caught the ``Conflict``, or has raised another
+        ``Exception`` since. Callers that keep conflicting on a key take turns, across all processes.
+
+        The function can use buckets, queues and tasks of this cluster only through the transaction; see
+        ``Transaction``.
 
         A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
         their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
@@ -548,7 +569,7 @@ class Node:
 
         Raises:
             Conflict: every attempt conflicted with another write. Its ``attempts`` says how many there were.
-            InvalidRequest: the call is nested in another ``transact``, or *function* is a generator function.
+            InvalidRequest: the call is nested in another transaction, or *function* is a generator function.
             LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """

@@ -41,6 +41,7 @@ from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import enter_block
+from huton._api.bypass import refuse_bypass
 from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.views_and_transactions import (
@@ -62,6 +63,7 @@ from huton._api.queues import queue as inner_queue
 from huton._api.queues import transaction_queue as inner_transaction_queue
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
+from huton._api.views import UnopenedView
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.eventloop.thread_guard import Closed
@@ -161,9 +163,12 @@ class Node(SameRepr):
             return bucket
         return CodedBucket(bucket, make_coder(codec, type, key_type))
 
-    def view(self) -> View:
+    def view(self) -> AbstractAsyncContextManager[View]:
+        return UnopenedView(partial(call, self._loop, self._inner._catch_up), self.view_local)
+
+    def view_local(self) -> View:
         loop = pin_to_process(self._loop)
-        return View(loop.run_sync(self._inner.view), loop)
+        return View(loop.run_sync(self._inner.view_local), loop)
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
         return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
@@ -182,6 +187,7 @@ class Node(SameRepr):
     async def publish(
         self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None
     ) -> int:
+        refuse_bypass(self._inner._backend)
         return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
 
     def subscribe(self, **forwarded: Any) -> Subscription[Any]:
@@ -194,7 +200,7 @@ class Node(SameRepr):
         return Queue(queue(**forwarded), self._loop)
 
     def transaction(self, *, holding: FencingToken | None, finishing: Job[Any] | None) -> Transaction:
-        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing, has_scope=True)
         return Transaction(inner, pin_to_process(self._loop))
 
     async def transact(
@@ -211,7 +217,7 @@ class Node(SameRepr):
                 loop, cancelling = pin_to_process(self._loop), current_task().cancelling()
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(function, transaction, *args)
+                        return await call_async(transaction._inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
                     undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -347,7 +353,7 @@ class BucketView:
         return True
 
 
-class Transaction(Block):
+class Transaction:
     def bucket(
         self,
         name: str | bytes,
@@ -370,11 +376,25 @@ class Transaction(Block):
         queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
         return TransactionQueue(queue(**forwarded), self._loop)
 
+    def close(self) -> None:
+        self._inner._end_scope()
+        with suppress(Closed, WrongProcess):
+            self._loop.run_sync(self._inner.close)
+
+    async def __aenter__(self) -> Transaction:
+        self._inner._refuse_nesting()
+        await call(self._loop, enter_block, self._inner)
+        self._inner._begin_scope()
+        return self
+
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            await commit(self._inner, self._loop)
+        try:
+            if error is None:
+                await commit(self._inner, self._loop)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 
@@ -444,6 +464,9 @@ class Mirror(Block, SameRepr, Generic[KeyT, V]):
     def __getitem__(self, key: Key) -> V:
         return self._inner[key]
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._inner
+
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self._inner)
 
@@ -474,6 +497,7 @@ class Queue(SameRepr, Generic[V]):
         return await call(self._loop, self._inner._put_many, self._inner._put_many_command(**forwarded))
 
     async def take(self, *, timeout: Seconds | None) -> Job[V] | None:
+        self._inner._checked_backend()
         job = await call(self._loop, partial(self._inner.take, timeout=timeout))
         return None if job is None else Job(job, self._loop)
 

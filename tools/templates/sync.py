@@ -31,7 +31,7 @@ from huton._util.security.keys import hide_keys
 from huton._util.signatures import KeyT
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
-from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V
+from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V, View
 
 
 def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
@@ -87,6 +87,10 @@ class Node:
             return bucket
         return CodedBucket(bucket, load_coder(codec, type, key_type))
 
+    def view(self, *, timeout: Seconds | None) -> View:
+        call(self._loop, timeout, self._inner._catch_up)
+        return self.view_local()
+
     def transact(
         self,
         function: Callable[[Transaction, *Ts], V],
@@ -101,7 +105,7 @@ class Node:
                 loop = pin_to_process(self._loop)
                 try:
                     with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return cast("V", call_blocking(function, transaction, *args))
+                        return cast("V", call_blocking(transaction._inner._buffer, function, transaction, *args))
                 except Conflict as conflict:
                     call(self._loop, None, retry_policy.wait_before_retry, conflict)
         finally:
@@ -188,17 +192,22 @@ class Bucket:
 
 class Transaction:
     def __enter__(self) -> Transaction:
+        self._inner._refuse_nesting()
         if not begin_in_caller(self._loop, self._inner):
             call(self._loop, None, enter_block, self._inner)
+        self._inner._begin_scope()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        if error is None:
-            if commit_in_caller(self._loop, self._inner):
-                return False
-            call(self._loop, None, self._inner.__aexit__, None, None, None)
+        try:
+            if error is None:
+                if commit_in_caller(self._loop, self._inner):
+                    return False
+                call(self._loop, None, self._inner.__aexit__, None, None, None)
+        finally:
+            self._inner._end_scope()
         self.close()
         return False
 

@@ -6,7 +6,8 @@ The four classes have the same methods, except that a view only reads. Replies a
     read(command)           the reply to a read-only command
     write(*commands)        run the commands atomically, and return their replies
     send(*commands)         the same, but return only the first reply; a transaction does not read the key for it
-    pop(name)               the popped element as a list, which is empty if there is none
+    pop(pop)                the decoded element as a list, which is empty if there is none. *timeout* waits for one
+    take(pop)               the same, without waiting
     iterate(pager, decode)  a lazy iterator
 """
 
@@ -21,8 +22,10 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import attrs
 
 from huton._api.arguments import Seconds, check_timeout
+from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.collections.arguments import Command
 from huton._api.collections.pages import AsyncElementIterator, ElementIterator, Pager
+from huton._api.collections.pops import Element, Pop, PopSteps, as_element
 from huton._api.collections.target import Target
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._runtime.backend.interface import Backend, Reader
@@ -30,10 +33,11 @@ from huton._runtime.backend.submit import require_version, submit, submit_transa
 from huton._runtime.backend.transactions.pending_operations import Elements
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.limits import VALUE_BYTES_CAP
 from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.results import CallResult
-from huton.errors import InvalidRequest
+from huton.errors import NoLeader, WrongType
 
 if TYPE_CHECKING:
     from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
@@ -76,18 +80,32 @@ class AsyncAccess:
     async def send(self, *commands: Command, holding: FencingToken | None) -> Any:
         return _first(await self.write(*commands, holding=holding))
 
-    async def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
-        popped: list[Any] = await self.run(self._pop, name, check_timeout(timeout), holding)
-        return popped
+    async def pop(self, pop: Pop, *, timeout: Seconds | None, holding: FencingToken | None) -> Element:
+        steps, result = pop.steps(self, check_timeout(timeout), holding), None
+        while True:
+            try:
+                call = steps.send(result)
+            except StopIteration as stop:
+                element: Element = stop.value
+                return element
+            result = await self.run(*call)
+
+    async def take(self, pop: Pop, *, holding: FencingToken | None) -> Element:
+        return await self.pop(pop, timeout=0, holding=holding)
 
     def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
         return AsyncElementIterator(self.read, pager, decode)
 
+    def _checked_backend(self) -> Backend:
+        if current_scope.get() is not None:
+            refuse_bypass(self.backend)
+        return self.backend
+
     async def _read(self, command: Command) -> Any:
-        return await self.backend.query(self.target.query(command))
+        return await self._checked_backend().query(self.target.query(command))
 
     async def _write(self, commands: Sequence[Command], holding: FencingToken | None) -> list[Any]:
-        backend = self.backend
+        backend = self._checked_backend()
         operations = self.target.operations(commands, backend.value_bytes_max)
         fences = [] if holding is None else [fencing_condition(holding)]
         if not operations:
@@ -101,16 +119,40 @@ class AsyncAccess:
             raise lock_lost_error(fences[0])
         return _replies(result.results)
 
-    async def _pop(self, name: bytes, timeout: float | None, holding: FencingToken | None) -> list[Any]:
-        if timeout == 0:
-            return _as_list(*await self._write([(name,)], holding))
-        if holding is not None:
-            raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
-        # Imported here, because the simulator uses buckets without trio.
+    # The steps of a pop. Some import their functions, because the simulator uses buckets without trio.
+
+    async def _peek(self, pop: Pop, min_revision: int | None) -> Element:
+        """Return the element that *pop* would take, if that is certain."""
+        try:
+            found = list(await self._checked_backend().query(self.target.query(pop.peek), min_revision))
+        except (NoLeader, WrongType):
+            if min_revision is None:
+                raise
+            return []  # The local copy is missing or may be stale, so the pop decides.
+        return as_element(found[0]) if len(found) == 1 else []
+
+    async def _peek_briefly(self, pop: Pop, min_revision: int | None) -> Element:
+        """Like ``_peek``, for a blocking pop, which outlasts an outage and must keep its timeout."""
+        from huton._runtime.backend.blocking import try_briefly
+
+        return await try_briefly(partial(self._peek, pop, min_revision)) or []
+
+    async def _wait_and_pop(self, name: bytes, timeout: float | None) -> Element:
         from huton._runtime.backend.blocking import blocking_pop
 
-        reply = await blocking_pop(self.backend, self.target.bucket, (b"B" + name, self.target.key, b"0"), timeout)
-        return _as_list(reply)[1:]  # The reply begins with the key.
+        words = (b"B" + name, self.target.key, b"0")
+        reply = await blocking_pop(self._checked_backend(), self.target.bucket, words, timeout)
+        return as_element(reply)[1:]  # The reply begins with the key.
+
+    async def _put_back(self, command: Command) -> None:
+        from huton._runtime.backend.blocking import undo_pop
+
+        await undo_pop(self.backend, TransactionCommand((), self.target.operations([command], VALUE_BYTES_CAP)))
+
+    async def _pause(self, timeout: float | None) -> None:
+        from huton._runtime.backend.blocking import pause_after_failure
+
+        await pause_after_failure(timeout)
 
 
 @attrs.frozen
@@ -134,9 +176,21 @@ class BlockingAccess:
     def send(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> Any:
         return _first(self.write(*commands, holding=holding, timeout=timeout))
 
-    def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
-        popped: list[Any] = self.run(None, self.inner._pop, name, check_timeout(timeout), holding)
-        return popped
+    def pop(self, pop: Pop, *, timeout: Seconds | None, holding: FencingToken | None) -> Element:
+        return self._run_steps(pop.steps(self.inner, check_timeout(timeout), holding), None)
+
+    def take(self, pop: Pop, *, holding: FencingToken | None, timeout: Seconds | None) -> Element:
+        return self._run_steps(pop.steps(self.inner, 0, holding), timeout)
+
+    def _run_steps(self, steps: PopSteps, timeout: Seconds | None) -> Element:
+        result = None
+        while True:
+            try:
+                call = steps.send(result)
+            except StopIteration as stop:
+                element: Element = stop.value
+                return element
+            result = self.run(timeout, *call)
 
     def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
         return ElementIterator(partial(self.read, timeout=timeout), pager, decode)
@@ -177,11 +231,19 @@ class TransactionAccess(ViewAccess):
     def send(self, *commands: Command) -> None:
         self.run(self._send, commands)
 
-    def pop(self, name: bytes) -> list[Any]:
-        return _as_list(*self.write((name,)))
+    def pop(self, pop: Pop) -> Element:
+        replies = self.run(self._preview, pop.commands)
+        decoded = pop.decode(self.target, as_element(replies[0]))
+        self.run(self._send_previewed, pop.commands, replies)
+        return decoded
+
+    take = pop
+
+    def _preview(self, commands: Sequence[Command]) -> list[Any]:
+        return self.reader.run(self.read_steps(commands))
 
     def _query(self, command: Command) -> Any:
-        return self.reader.run(self.read_steps([command]))[0]
+        return self._preview([command])[0]
 
     def _write(self, commands: Sequence[Command]) -> list[Any]:
         return self.reader.run(self.write_steps(commands))
@@ -194,10 +256,13 @@ class TransactionAccess(ViewAccess):
     def write_steps(self, commands: Sequence[Command]) -> Steps[list[Any]]:
         """Buffer *commands*, and return their replies."""
         replies = yield from self.read_steps(commands)
+        self._send_previewed(commands, replies)
+        return replies
+
+    def _send_previewed(self, commands: Sequence[Command], replies: list[Any]) -> None:
         if commands[0] == (b"SPOP",):  # At commit, SPOP would choose another member.
             commands = [(b"SREM", member) for member in replies if member is not None]
         self._send(commands)
-        return replies
 
     def _send(self, commands: Sequence[Command]) -> None:
         self.reader.check_open()
@@ -220,8 +285,3 @@ def _replies(results: Sequence[object]) -> list[Any]:
 def _first(replies: list[Any]) -> Any:
     """Return the first reply. An empty batch has no command, and counts 0 elements."""
     return replies[0] if replies else 0
-
-
-def _as_list(reply: Any) -> list[Any]:
-    """Return the reply to a pop as a list: empty, an element, or a member and its score."""
-    return [] if reply is None else reply if isinstance(reply, list) else [reply]

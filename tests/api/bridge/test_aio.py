@@ -37,7 +37,7 @@ def test_node_and_bucket_calls_work(tmp_path: Path) -> None:
             assert [entry.key for entry in await users.scan()] == [b"ada", b"bob", b"cleo"]
             assert [entry.key for entry in users.scan_local(start="b", limit=1, reverse=True)] == [b"cleo"]
             assert await users.get_many(["bob"]) == users.get_many_local([b"bob"]) == [await users.get_entry("bob")]
-            with node.view() as view:
+            async with node.view() as view:
                 assert await users.delete("ada", "bob", "?") == 2
                 assert view.bucket("users").count() == 3
                 assert view.buckets() == await node.buckets() == [b"users"]
@@ -194,7 +194,8 @@ def test_transactions_of_many_tasks(tmp_path: Path) -> None:
             with pytest.raises(huton.Conflict):
                 async with node.transaction() as transaction:
                     assert transaction.bucket("sums").get("all") == b"10"
-                    await node.bucket("sums").set("all", b"11")
+                    with huton.outside_transaction():
+                        await node.bucket("sums").set("all", b"11")
                     transaction.bucket("sums").set("all", b"12")
             assert await node.bucket("sums").get("all") == b"11"
 

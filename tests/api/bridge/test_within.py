@@ -68,7 +68,7 @@ def test_concurrent_calls_take_turns(run):
             for _ in range(10):
                 group.start_soon(pop)
         assert popped == list(range(10))
-        assert len(queries) == 10  # No call had to begin again.
+        assert len(queries) == 2 * 10  # Each pop first looks at its element, and no call had to begin again.
 
     run(main)
 
@@ -102,7 +102,8 @@ def test_conflict_in_a_task_group_causes_a_retry(run):
             joined = bucket.within(transaction)
             seen.append(await joined.get("a"))
             if len(seen) == 1:
-                await bucket.set_many({"a": 1, "b": 1})
+                with huton.outside_transaction():
+                    await bucket.set_many({"a": 1, "b": 1})
             async with anyio.create_task_group() as group:
                 group.start_soon(joined.get, "b")
 
@@ -117,7 +118,8 @@ def test_append_reads_nothing(run):
     async def main(node, bucket):
         async with node.transaction() as transaction:
             await bucket.within(transaction).as_deque("q").append(2)
-            await bucket.as_deque("q").append(1)
+            with huton.outside_transaction():
+                await bucket.as_deque("q").append(1)
         assert await bucket.as_deque("q").slice() == [1, 2]
 
     run(main)
@@ -129,7 +131,8 @@ def test_bucket_may_come_from_another_client_of_the_cluster(run, backend, addres
         async with APIS[backend].connect(address, request_timeout=DEADLINE_S) as other:
             async with other.transaction() as transaction:
                 await bucket.within(transaction).increment("n")
-                assert await bucket.get("n") is None
+                with huton.outside_transaction():
+                    assert await bucket.get("n") is None
             assert await bucket.get("n") == 1
 
     run(main)
@@ -192,7 +195,8 @@ def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address):
                 with anyio.CancelScope() as scope:
                     scope.cancel()
                     await task.using(key="c", transaction=transaction).aenqueue("cancelled")
-                assert await tasks.aruns() == []
+                with huton.outside_transaction():
+                    assert await tasks.aruns() == []
             assert len(await tasks.aruns()) == 2
             await tasks.awork(burst=True)
             assert sorted(calls) == ["latest", "once"]
@@ -296,7 +300,8 @@ def test_entry_shows_the_ttl_that_a_write_has_kept(run):
             await joined.set_many({"a": 1, "b": 1, "new": 1}, ttl="keep")
             entries = [*await joined.get_many(["a", "new"]), *await joined.scan("b")]
             assert [0 < entry.ttl <= 3600 for entry in entries] == [True, False, True]
-            await bucket.set("a", 2)  # The transaction has not read the value, so it does not conflict.
+            with huton.outside_transaction():
+                await bucket.set("a", 2, ttl="keep")  # The transaction has read only the TTL, so it does not conflict.
         assert await bucket.get("a") == 1
 
     run(main)
@@ -307,10 +312,11 @@ def test_increment_checks_its_condition_before_the_type_of_the_key(run):
     async def main(node, bucket):
         await bucket.as_set("s").add(1)
         async with node.transaction() as transaction:
-            for each in (bucket, bucket.within(transaction)):
-                with pytest.raises(huton.CompareFailed):
-                    await each.increment("s", only_if="absent")
-                with pytest.raises(huton.WrongType):
-                    await each.increment("s", only_if="present")
+            with huton.outside_transaction():
+                for each in (bucket, bucket.within(transaction)):
+                    with pytest.raises(huton.CompareFailed):
+                        await each.increment("s", only_if="absent")
+                    with pytest.raises(huton.WrongType):
+                        await each.increment("s", only_if="present")
 
     run(main)

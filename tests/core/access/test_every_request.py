@@ -202,8 +202,8 @@ async def put_and_take(node: huton.Node, name: bytes) -> None:
         await (await queue.take()).ack()
 
 
-def read_in_view(node: huton.Node, bucket: bytes) -> None:
-    with node.view() as view:
+async def read_in_view(node: huton.Node, bucket: bytes) -> None:
+    async with node.view() as view:
         view.bucket(bucket).get("k")
 
 
@@ -283,7 +283,7 @@ async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
     async with connect(servers, user) as node:
         for name, (needs, call) in CALLS.items():
             was_denied = False
-            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError):
+            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError, huton.WrongType):
                 try:
                     if inspect.isawaitable(result := call(node, node.bucket(bucket))):
                         await result

@@ -128,6 +128,12 @@ async def test_reads_see_acknowledged_writes(trial):
         with suppress(huton.NoLeader):
             record("get", call, output=await node.bucket("data").get("key"))
 
+    async def read_in_view(node):
+        call = time.monotonic_ns()
+        with suppress(huton.NoLeader):
+            async with node.view() as view:
+                record("get", call, output=view.bucket("data").get("key"))
+
     async def read_at_revision(node, revision):
         with suppress(huton.NoLeader):
             assert (await node.bucket("data").get_entry("key", min_revision=revision)).mod_revision >= revision
@@ -147,6 +153,7 @@ async def test_reads_see_acknowledged_writes(trial):
     async def keep_reading(group):
         while not is_over:
             group.start_soon(read, trial.node)
+            group.start_soon(read_in_view, trial.node)
             group.start_soon(read_at_revision, trial.node, revisions[-1])
             await anyio.sleep(0.6)
 
@@ -154,7 +161,7 @@ async def test_reads_see_acknowledged_writes(trial):
     trial.start_at_interruption(keep_writing)
     async with anyio.create_task_group() as group:
         group.start_soon(keep_reading, group)
-        with trial.node.view() as view:
+        async with trial.node.view() as view:
             call = time.monotonic_ns()
             outcome = await trial.write(
                 lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK)
@@ -164,6 +171,7 @@ async def test_reads_see_acknowledged_writes(trial):
             assert bucket.get_entry_local("key").mod_revision >= (outcome.revision or 0)
             await trial.elsewhere(read)
             await trial.elsewhere(overwrite, b"last")
+            await read_in_view(trial.node)
             await read(trial.node)
             assert view.bucket("data").get("key") == b"first"
         is_over = True
@@ -213,7 +221,7 @@ async def test_a_transaction_commits_on_what_it_has_read(trial):
     await trial.settle()
 
     outcome.check((result := await bucket.get("result")) is not None)
-    with trial.node.view() as view:
+    async with trial.node.view() as view:
         assert result in (None, MARK + repr(read(view.bucket("data"))).encode())
     assert all(values[0] == values[1] for values, _ in seen)
 
