@@ -310,9 +310,9 @@ All runtimes raise the same errors. Indentation shows inheritance.
 
 ::: huton AddressUnavailable AdminRequestRefused BackupUnavailable Closed CommandFailed CompareFailed ConfigError
 Conflict CorruptRecord DirectoryLocked DuplicateMember FormatTooNew FrameError HutonError InvalidRequest LeaseLost
-LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoSpace NotAnInteger NotCertified NotShared
-NotUpgraded OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
-RequestError
+LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoRoom NoSpace NotAnInteger NotCertified NotShared
+NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
+RequestError RunsElsewhere
 SafetyViolation SessionExpired StorageError StorageFull ValueTooLarge ViewExpired WrongCluster WrongIdentity
 WrongProcess WrongThread WrongType
 """,

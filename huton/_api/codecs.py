@@ -17,6 +17,7 @@ import msgspec
 from huton._api.arguments import Items, Key, item_bytes, key_bytes
 from huton._api.values.pydantic_models import dump_model
 from huton._runtime.backend.changes import Batch, Change, K
+from huton._runtime.backend.transactions.tracked_entries import TrackedEntry
 from huton._util.public import public
 from huton.core.kv.entry import CollectionEntry, KeyValue
 from huton.core.kv.limits import VALUE_BYTES_CAP, check_value, describe_value, to_builtin
@@ -183,6 +184,8 @@ class Coder(Generic[V, K]):
         """
         if isinstance(raw, CollectionEntry):
             return _CollectionEntry(raw, self)
+        if isinstance(raw, TrackedEntry):
+            return raw._convert(self.decode_entry)
         value = self.decode(raw.key, raw.value)
         return Entry(self.decode_key(raw.key), value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
 

@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from huton._api.arguments import Key
+from huton._api.bypass import outside_transaction
 from huton._api.codecs import Coder
 from huton._api.memoize.keys import CallKeys, Uncacheable
 from huton._api.memoize.methods import MemoizedMethod
@@ -281,14 +282,16 @@ def _wrap_plain(function: Callable[..., object], results: _Results, runner: Bloc
     def memoized(*args: object, **kwargs: object) -> object:
         key, identity = results.key(args, kwargs)
         if key is None:
-            return results.round_trip(keys.prefix, function(*args, **kwargs))[1]
+            with outside_transaction():
+                return results.round_trip(keys.prefix, function(*args, **kwargs))[1]
         data: object = store.try_get(key)
         while (result := results.decode(key, data)) is _MISS:
             computation = Computation(store, key, runner.caller(), data if isinstance(data, bytes) else None)
             try:
                 data = runner.run(computation.begin)
                 if data is None:
-                    data, result = results.round_trip(key, function(*args, **kwargs))
+                    with outside_transaction():
+                        data, result = results.round_trip(key, function(*args, **kwargs))
                     if isinstance(data, InvalidRequest):
                         computation.refusal = data
                     elif results.is_unchanged(identity):
@@ -322,7 +325,8 @@ def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, r
     async def memoized(*args: object, **kwargs: object) -> object:
         key, identity = results.key(args, kwargs)
         if key is None:
-            return results.round_trip(keys.prefix, await function(*args, **kwargs))[1]
+            with outside_transaction():
+                return results.round_trip(keys.prefix, await function(*args, **kwargs))[1]
         data: object = store.try_get(key)
         if isinstance(data, bytes):
             await runner.checkpoint()
@@ -331,7 +335,8 @@ def _wrap_async(function: Callable[..., Awaitable[object]], results: _Results, r
             try:
                 data = await runner.run(computation.begin)
                 if data is None:
-                    data, result = results.round_trip(key, await function(*args, **kwargs))
+                    with outside_transaction():
+                        data, result = results.round_trip(key, await function(*args, **kwargs))
                     if isinstance(data, InvalidRequest):
                         computation.refusal = data
                     elif results.is_unchanged(identity):

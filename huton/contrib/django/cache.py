@@ -23,7 +23,7 @@ from django.core.exceptions import ImproperlyConfigured
 import huton
 import huton.aio
 import huton.sync
-from huton._api.bridge.parts import local_hit, read_value, write_parts
+from huton._api.bridge.parts import ignore_transactions, local_hit, read_value, write_parts
 from huton._api.bridge.write_behind import BackgroundSets
 from huton._util.system.loggers import get_logger
 from huton.contrib.django.encoding import (
@@ -316,7 +316,8 @@ class HutonCache(BaseCache):
                 raise _not_found(key) from None
             except (huton.NotAnInteger, huton.WrongType):
                 pass
-        return node.transact(_add_to_value, bucket.name, name, key, delta)
+        with huton.outside_transaction():
+            return node.transact(_add_to_value, bucket.name, name, key, delta)
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         return await sync_to_async(self.incr)(key, delta, version)
@@ -547,6 +548,7 @@ class _Buckets:
         aio_node = huton.aio.Node.from_sync(node)
         self.sync: Final = (node.bucket(options.bucket), node.bucket(options.sessions_bucket))
         self.aio: Final = (aio_node.bucket(options.bucket), aio_node.bucket(options.sessions_bucket))
+        ignore_transactions(*self.sync, *self.aio)
         self.background: Final = BackgroundSets(self.sync[False])
         self.limit_checked = False
         self.failures: Final[Counter[str]] = Counter()

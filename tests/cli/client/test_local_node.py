@@ -31,18 +31,18 @@ def test_a_wrong_path_is_reported_and_left_alone(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_older_node_answers_only_three_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_takes_the_preface_for_a_handshake_is_too_old(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def never(_connection: object) -> bool:
         return False
 
     monkeypatch.setattr(huton._runtime.backend.remote.handlers, "wants_http", never)
     with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
-        node.bucket("0").set("k", b"v")
+        node.wait_ready()
 
-        assert [run("get k", tmp_path), run("scan", tmp_path)] == [(0, "v"), (0, "k\tv\n")]
-        assert "leader     main" in run("status", tmp_path)[1]
-        code, message = run("delete k", tmp_path)
-        assert (code, "runs an older version" in message) == (3, True)
+        code, message = run("get k", tmp_path)
+        assert (code, "before 0.8.0: upgrade and restart" in message) == (3, True)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")

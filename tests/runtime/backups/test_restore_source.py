@@ -13,7 +13,7 @@ from huton._runtime.backups.directory import backup_name
 from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
 from huton._runtime.node.restore import Origin, read_header, read_origin
 from huton._runtime.node.system import system_env
-from huton._util.version import DATA_VERSION
+from huton._util.version import DATA_VERSION, DATA_VERSION_MIN
 from huton.config import Config
 from huton.core.archive.history import History, Timeline, history_path
 from huton.core.archive.prefix import CLAIM_SIZE
@@ -76,7 +76,7 @@ async def test_each_choice_starts_above_all_backups(fetch, tmp_path, suffix, rev
     store(9)
     state = await fetch(URL + suffix, backup_url=backup_url)
 
-    assert (read_header(state.path).revision, state.data_version, state.upgrade) == (revision, 11, None)
+    assert (read_header(state.path).revision, state.data_version, state.upgrade) == (revision, DATA_VERSION_MIN, None)
     assert read_origin(tmp_path) == Origin("abababab", revision, 9 + BUMP, "" if suffix else URL)
     assert len(MemoryStore.objects) == 2
 
@@ -170,7 +170,7 @@ async def test_of_two_restores_from_their_own_prefix_one_fails(fetch, backup_url
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize(("setting", "version"), [(None, DATA_VERSION), (10, 11), (11, 11)])
+@pytest.mark.parametrize(("setting", "version"), [(None, DATA_VERSION), (DATA_VERSION_MIN, DATA_VERSION_MIN)])
 async def test_an_empty_prefix_starts_without_data_and_with_a_warning(fetch, tmp_path, setting, version, caplog):
     MemoryStore.objects["notes.txt"] = b""
     state = await fetch(backup_url=URL, data_version=setting)
@@ -233,7 +233,7 @@ async def test_a_backup_has_the_version_and_the_upgrade_of_its_timeline(fetch, v
     store(5)
     state = await fetch(backup_url=backup_url)
 
-    assert (state.data_version, state.upgrade) == (min(version, DATA_VERSION), UPGRADE)
+    assert (state.data_version, state.upgrade) == (DATA_VERSION, UPGRADE)
 
 
 @pytest.mark.real_time

@@ -403,9 +403,10 @@ async def test_snapshot_longer_than_announced_is_rejected(tmp_path: Path) -> Non
     ids=["empty chunk", "too little", "another offer", "no message", "another kind"],
 )
 async def test_invalid_frame_during_transfer_closes_the_connection(
-    tmp_path: Path, nonsense: tuple[FrameKind, bytes]
+    tmp_path: Path, nonsense: tuple[FrameKind, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A disconnect or protocol violation leaves no files behind."""
+    """A disconnect or protocol violation leaves no files behind, once the transfer can no longer be resumed."""
+    monkeypatch.setattr("huton._runtime.node.snapshot_transfer.RESUME_WINDOW_S", 0.05)
     async with follower(tmp_path) as node:
         async with sender_to(node) as sender:
             await accepted_offer(sender)

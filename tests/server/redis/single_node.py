@@ -107,6 +107,10 @@ class SingleNode:
     def state(self) -> StateReader:
         return self.replica.state
 
+    async def request_version(self, version: int) -> None:
+        """Catch up, as a node does before it finds that the members hold the version."""
+        await self.confirm_read()
+
     async def wait_for_cluster(self) -> None:
         """Return immediately: the node is already in a cluster."""
 

@@ -12,8 +12,6 @@ import redis
 from redis.lock import Lock
 
 from huton._server.redis.scripting.known_scripts import SCRIPTS
-from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
 from tests.server.redis.scripting.counter_scripts import INCR, INCR_IF_PRESENT
 from tests.support.waiting import DEADLINE_S
@@ -236,22 +234,6 @@ async def test_fastapi_cache_clears_a_namespace(tmp_path: Path) -> None:
                 assert (client.eval(text, 0), client.keys()) == (None, [b"news:1"])
 
         await in_thread(forget)
-
-
-async def test_counter_scripts_work_with_older_members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """django-redis would fall back to GET and SET on an error. A non-atomic lock release is refused."""
-    monkeypatch.setitem(COMMAND_SINCE, TransactionCommand, DATA_VERSION + 1)
-    async with open_servers(tmp_path) as servers:
-
-        def count() -> None:
-            with servers.redis() as client:
-                assert client.eval(INCR_IF_PRESENT, 1, "hits", 1) is None
-                client.set("hits", 1)
-                assert client.eval(INCR_IF_PRESENT, 1, "hits", 2) == 3
-                with pytest.raises(redis.ResponseError, match="upgrade"):
-                    client.evalsha(RELEASE, 1, "nightly", "mine")
-
-        await in_thread(count)
 
 
 @pytest.mark.slow
