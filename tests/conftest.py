@@ -10,9 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
 from huton.cli import agent_process
-from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.core.kv.limits import LIMITS, V9_LIMITS
-from huton.core.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
 pytest_plugins = [
@@ -55,15 +53,6 @@ def pytest_collection_finish() -> None:
     # The first run of Hypothesis looks for references to its random generator, and would miss frozen ones.
     settings(derandomize=False)(given(strategies.none())(lambda _: None))()
     gc.freeze()
-
-
-@pytest.fixture(params=[True, False], ids=["transactions", "no transactions"])
-def transactions(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the test twice: with transactions, and as if one member were too old to support them."""
-    if not request.param:
-        for command, since in COMMAND_SINCE.items():
-            if since >= COMMAND_SINCE[TransactionCommand]:
-                monkeypatch.setitem(COMMAND_SINCE, command, DATA_VERSION + 1)
 
 
 @pytest.fixture

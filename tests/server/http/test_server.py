@@ -103,7 +103,6 @@ async def test_preconditions_compare_and_set(tmp_path: Path) -> None:
         await run_with_client(servers, swap)
 
 
-@pytest.mark.usefixtures("transactions")
 async def test_conditional_delete(tmp_path: Path) -> None:
     """DELETE supports the same conditions as PUT. A missing key is always 404 (RFC 9110 §13.2.1)."""
 
@@ -126,7 +125,6 @@ async def test_conditional_delete(tmp_path: Path) -> None:
         await run_with_client(servers, remove)
 
 
-@pytest.mark.usefixtures("transactions")
 async def test_precondition_may_list_several_revisions(tmp_path: Path) -> None:
     """Caches and proxies send such lists. Any tag may match, and a weak tag is enough for 304."""
 

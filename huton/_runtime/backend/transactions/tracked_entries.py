@@ -16,7 +16,7 @@ E = TypeVar("E")
 # Any, throughout this module: ``KeyValue``, its subclass for collections, and the ``Entry`` of a coded bucket.
 
 
-class TrackedEntry:
+class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
     """Stands for the entry *_plain*, and calls *_note_read* whenever its ``ttl`` is accessed. See ``track``."""
 
     __slots__ = ()

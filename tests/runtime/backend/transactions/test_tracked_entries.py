@@ -24,7 +24,7 @@ def test_only_the_ttl_and_a_copy_count_as_reads(plain):
 
     assert isinstance(entry, type(plain))
     assert (entry, plain, repr(entry), entry.type, entry.version) == (plain, entry, repr(plain), plain.type, 3)
-    assert entry in {plain}
+    assert hash(entry) == hash(plain)
     assert not reads
     assert entry.ttl == 4
     assert reads

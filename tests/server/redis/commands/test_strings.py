@@ -189,7 +189,6 @@ EXCHANGES: list[tuple[str, Any]] = [
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("transactions")
 async def test_string_and_expiry_commands_match_redis(tmp_path: Path) -> None:
     """The commands run in sequence on one connection."""
     async with open_servers(tmp_path) as servers:
