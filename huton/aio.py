@@ -518,7 +518,6 @@ class Node(AsyncClosable):
             InvalidRequest: an argument is invalid.
             NoLeader, Overloaded, StorageFull: the hit was not counted.
             OutcomeUnknown: the hit may have taken its tokens.
-            NotUpgraded: a member runs an older version.
         """
         return await call(self._loop, self._inner.rate_limit, name, limit, per=per, burst=burst, cost=cost)
 
@@ -544,7 +543,6 @@ class Node(AsyncClosable):
             InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
-            NotUpgraded: a member runs an older version.
         """
         refuse_bypass(self._inner._backend)
         return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
@@ -933,7 +931,6 @@ class Bucket:
 
         Raises:
             CompareFailed: the *only_if* condition is not met.
-            NotUpgraded: *ttl* is given, and a member runs an older version.
         """
         return await call(self._loop, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
 
@@ -993,7 +990,6 @@ class Bucket:
 
         Raises:
             CompareFailed: the key has a different revision, or does not exist.
-            NotUpgraded: a member runs an older version.
         """
         return await call(
             self._loop, self._inner.compare_and_delete, key, expected_revision=expected_revision, holding=holding
@@ -1004,11 +1000,7 @@ class Bucket:
         return await call(self._loop, self._inner.delete, *keys, holding=holding)
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
-        """Delete all keys in the bucket atomically, and return how many there were.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
-        """
+        """Delete all keys in the bucket atomically, and return how many there were."""
         return await call(self._loop, self._inner.clear, holding=holding)
 
     async def increment(
@@ -1032,7 +1024,6 @@ class Bucket:
         Raises:
             CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
         return await call(self._loop, self._inner.increment, key, amount, ttl=ttl, only_if=only_if, holding=holding)
 
@@ -1056,9 +1047,6 @@ class Bucket:
                 a TTL. "longer" and "shorter" compare the new TTL with the key's remaining TTL, which counts as infinite
                 if the key never expires. "has-ttl-shorter" requires both "has-ttl" and "shorter".
             expected_revision: set the TTL only if this is the key's ``mod_revision``.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
         """
         return await call(
             self._loop, self._inner.expire, key, ttl, when=when, expected_revision=expected_revision, holding=holding
@@ -1067,11 +1055,7 @@ class Bucket:
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
     ) -> bool:
-        """Remove the time to live of *key*, and return whether it had one.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
-        """
+        """Remove the time to live of *key*, and return whether it had one."""
         return await call(self._loop, self._inner.persist, key, expected_revision=expected_revision, holding=holding)
 
     @overload
@@ -1172,18 +1156,11 @@ class Bucket:
           the cluster has measured it, and ``usage().size`` is None meanwhile.
         - One write would have to evict more than 10,000 keys, or one transaction writes to more than 100 full buckets.
           The excess is at most the size of that write.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
         """
         return await call(self._loop, self._inner.set_size_limit, n_bytes)
 
     async def usage(self) -> BucketUsage:
-        """Return the bucket's number of keys, its size and its size limit.
-
-        Raises:
-            NotUpgraded: the client is connected to a member that runs an older version.
-        """
+        """Return the bucket's number of keys, its size and its size limit."""
         return await call(self._loop, self._inner.usage)
 
     def keys(
@@ -1606,8 +1583,7 @@ class Transaction:
     purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
     and Django's cache work as usual, and are not a part of the transaction.
 
-    Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
-    version. Leaving it can raise the errors of a write.
+    Entering the block can raise the errors of a linearizable read. Leaving it can raise the errors of a write.
     """
 
     def __init__(self, inner: inner_transactions.Transaction, loop: Loop) -> None:
@@ -1934,7 +1910,6 @@ class Lock:
             LockTaken: at the end of the timeout, another caller holds the lock or is first in its queue.
             InvalidRequest: this object already holds the lock or waits for it, or the caller would wait for itself.
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
-            NotUpgraded: a member runs an older version.
         """
         acquisition = self._inner._new_acquisition(current_task(), timeout)
         try:
@@ -2175,8 +2150,7 @@ class Subscription(Generic[V]):
     writes. The subscription outlasts elections, and a ``connect`` client resumes it on another member. If a message
     would be missing, the subscription raises ``MessagesLost`` instead of skipping it.
 
-    Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
-    version. During an outage, a subscription keeps waiting.
+    Entering the block can raise the errors of a linearizable read. During an outage, a subscription keeps waiting.
     """
 
     def __init__(self, inner: inner_subscriptions.Subscription[V], loop: Loop) -> None:
@@ -2234,7 +2208,7 @@ class Queue(Generic[V]):
     A job is delivered at least once. It stays in the queue until a worker acknowledges it, or until it has used all its
     tries and moves to the dead-letter list.
 
-    All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    All methods raise ``Closed`` if the node is closed.
     Inside a transaction they raise ``InvalidRequest``: use ``Transaction.queue`` there.
     """
 

@@ -160,7 +160,6 @@ class Bucket:
 
         Raises:
             CompareFailed: the *only_if* condition is not met.
-            NotUpgraded: *ttl* is given, and a member runs an older version.
         """
         return await self._put({key_bytes(key): value}, ttl, only_if=check_only_if(only_if), holding=holding)
 
@@ -216,7 +215,6 @@ class Bucket:
 
         Raises:
             CompareFailed: the key has a different revision, or does not exist.
-            NotUpgraded: a member runs an older version.
         """
         command = Expire(self._name, check_key(key_bytes(key)), 0, None, check_revision(expected_revision))
         if not (await submit(self._checked_backend(), command, ChangeResult, holding)).changed:
@@ -229,11 +227,7 @@ class Bucket:
         return (await submit(self._checked_backend(), Delete(self._name, checked), DeleteResult, holding)).count
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
-        """Delete all keys in the bucket atomically, and return how many there were.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
-        """
+        """Delete all keys in the bucket atomically, and return how many there were."""
         return (await submit(self._checked_backend(), Clear(self._name), DeleteResult, holding)).count
 
     async def increment(
@@ -257,7 +251,6 @@ class Bucket:
         Raises:
             CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
-            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
         checked, number = check_key(key_bytes(key)), check_amount(amount)
         command = (
@@ -289,9 +282,6 @@ class Bucket:
                 a TTL. "longer" and "shorter" compare the new TTL with the key's remaining TTL, which counts as infinite
                 if the key never expires. "has-ttl-shorter" requires both "has-ttl" and "shorter".
             expected_revision: set the TTL only if this is the key's ``mod_revision``.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
         """
         revision = None if expected_revision is None else check_revision(expected_revision)
         command = Expire(
@@ -302,11 +292,7 @@ class Bucket:
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
     ) -> bool:
-        """Remove the time to live of *key*, and return whether it had one.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
-        """
+        """Remove the time to live of *key*, and return whether it had one."""
         revision = None if expected_revision is None else check_revision(expected_revision)
         command = Expire(self._name, check_key(key_bytes(key)), None, None, revision)
         return (await submit(self._checked_backend(), command, ChangeResult, holding)).changed
@@ -411,20 +397,13 @@ class Bucket:
           the cluster has measured it, and ``usage().size`` is None meanwhile.
         - One write would have to evict more than 10,000 keys, or one transaction writes to more than 100 full buckets.
           The excess is at most the size of that write.
-
-        Raises:
-            NotUpgraded: a member runs an older version.
         """
         limit = check_size_limit(n_bytes)
         if (await self.usage()).size_limit != limit:
             await submit(self._checked_backend(), SetSizeLimit(self._name, limit), ChangeResult)
 
     async def usage(self) -> BucketUsage:
-        """Return the bucket's number of keys, its size and its size limit.
-
-        Raises:
-            NotUpgraded: the client is connected to a member that runs an older version.
-        """
+        """Return the bucket's number of keys, its size and its size limit."""
         return await self._checked_backend().query(UsageQuery(self._name))
 
     # ------------------------------------------------------------------ iteration

@@ -198,7 +198,6 @@ class Lock:
             LockTaken: at the end of the timeout, another caller holds the lock or is first in its queue.
             InvalidRequest: this object already holds the lock or waits for it, or the caller would wait for itself.
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
-            NotUpgraded: a member runs an older version.
         """
         self._backend.guard.check_task()
         acquisition = self._new_acquisition(trio.lowlevel.current_task(), timeout)

@@ -346,7 +346,6 @@ class Node:
             InvalidRequest: an argument is invalid.
             NoLeader, Overloaded, StorageFull: the hit was not counted.
             OutcomeUnknown: the hit may have taken its tokens.
-            NotUpgraded: a member runs an older version.
         """
         return await submit_hit(self._backend, hit_command(name, limit, per, burst, cost))
 
@@ -372,7 +371,6 @@ class Node:
             InvalidRequest: an argument is invalid, or the caller is in a transaction; see ``Transaction.publish``.
             NoLeader, Overloaded, StorageFull: the message was not published.
             OutcomeUnknown: the message may have been published.
-            NotUpgraded: a member runs an older version.
         """
         refuse_bypass(self._backend)
         command = publish_command(channel, encode_message(value, codec, type), self._backend.value_bytes_max)

@@ -56,8 +56,7 @@ class Subscription(Generic[V]):
     writes. The subscription outlasts elections, and a ``connect`` client resumes it on another member. If a message
     would be missing, the subscription raises ``MessagesLost`` instead of skipping it.
 
-    Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
-    version. During an outage, a subscription keeps waiting.
+    Entering the block can raise the errors of a linearizable read. During an outage, a subscription keeps waiting.
     """
 
     def __init__(

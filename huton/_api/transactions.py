@@ -53,8 +53,7 @@ class Transaction:
     purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
     and Django's cache work as usual, and are not a part of the transaction.
 
-    Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
-    version. Leaving it can raise the errors of a write.
+    Entering the block can raise the errors of a linearizable read. Leaving it can raise the errors of a write.
     """
 
     def __init__(

@@ -78,25 +78,6 @@ def test_a_client_does_not_send_its_earlier_reads_again(tmp_path: Path, checked:
             inside.get("last")
 
 
-def test_older_member_falls_back_to_checking_all_reads() -> None:
-    """Older members answer a ChangesQuery with InvalidRequest."""
-    backend = FakeBackend(5)
-
-    class OlderMember(ReplicaBackend):
-        def query_at(self, query: queries.Query[Any], revision: int) -> Any:
-            if isinstance(query, queries.ChangesQuery):
-                raise huton.InvalidRequest("unknown query")
-            return super().query_at(query, revision)
-
-    inside = run_now(Transaction(OlderMember(backend)).__aenter__()).bucket("b")
-    inside.get("first")
-    run_now(Bucket(ReplicaBackend(backend), b"b").set("other", b""))
-    inside.get("second")
-    run_now(Bucket(ReplicaBackend(backend), b"b").set("first", b""))
-    with pytest.raises(huton.Conflict):
-        inside.get("third")
-
-
 @pytest.mark.parametrize("how", ["set", "clear", "expire", "expire sooner", "many writes", "snapshot"])
 def test_a_change_to_an_earlier_read_is_a_conflict_at_the_next_read(how: str) -> None:
     """The conflict is detected even if the change history is too long or was lost."""

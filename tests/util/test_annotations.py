@@ -47,10 +47,10 @@ class Row(TypedDict):
     guest: Missing
 """
 
-DEFERS = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs Python 3.14")
+HEADERS = {"future": "from __future__ import annotations", **({"deferred": ""} if sys.version_info >= (3, 14) else {})}
 
 
-@pytest.fixture(params=["from __future__ import annotations", pytest.param("", marks=DEFERS, id="deferred")])
+@pytest.fixture(params=HEADERS.values(), ids=HEADERS)
 def header(request):
     return request.param
 

@@ -28,8 +28,7 @@ class StoredDict(Handle[V, K], Generic[V, K]):
     Fields are str or bytes of any length, and are returned in the bucket's key type. Values use the bucket's codec.
 
     Each method is atomic, and raises the errors of a read or a write of ``Bucket``. It raises ``WrongType`` if the key
-    holds another type of value, and a write raises ``NotUpgraded`` if a member runs an older version. A missing key is
-    an empty collection, and removing the last element deletes the key.
+    holds another type of value. A missing key is an empty collection, and removing the last element deletes the key.
     """
 
     def __init__(self, access: AsyncAccess, coder: Coder[V, K]) -> None:

@@ -49,7 +49,7 @@ class Queue(Generic[V]):
     A job is delivered at least once. It stays in the queue until a worker acknowledges it, or until it has used all its
     tries and moves to the dead-letter list.
 
-    All methods can raise ``NotUpgraded`` if a member runs an older version, and ``Closed`` if the node is closed.
+    All methods raise ``Closed`` if the node is closed.
     Inside a transaction they raise ``InvalidRequest``: use ``Transaction.queue`` there.
     """
 

@@ -170,7 +170,7 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
     if backend.data_version < min_version:
         await require_version(backend, min_version)
     if backend.data_version < RAISED_LIMITS_SINCE and (refusal := v9_refusal(command)) is not None:
-        await backend.wait_for_cluster()  # A remote client learns the current data version.
+        await prefer_version(backend, RAISED_LIMITS_SINCE)
         if backend.data_version < RAISED_LIMITS_SINCE:
             raise refusal
     result = decode_result(await backend.submit(partial(encode_command, command)))

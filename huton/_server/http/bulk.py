@@ -26,11 +26,9 @@ from huton.core.kv.commands import (
     check_bucket_name,
     check_items,
     encode_command,
-    v9_refusal,
 )
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.keyspace import get_record, value_size
-from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
@@ -128,7 +126,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
         by_ttl.setdefault(ttl, {})[key] = value
     backend, transaction = context.backend, None
     if len(by_ttl) > 1:
-        transaction = await TaskRunner().run(lambda: _as_transaction(bucket, by_ttl, backend.data_version))
+        transaction = await TaskRunner().run(lambda: _as_transaction(bucket, by_ttl))
     if transaction is None:
         revision = await _put_each(backend, bucket, by_ttl)
     else:
@@ -136,7 +134,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
     return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % revision),))
 
 
-def _as_transaction(bucket: bytes, by_ttl: _ItemsByTtl, data_version: int) -> TransactionCommand | None:
+def _as_transaction(bucket: bytes, by_ttl: _ItemsByTtl) -> TransactionCommand | None:
     """Return the transaction that writes all items, or None if it exceeds a limit.
 
     It repeats the bucket's name for each TTL, so it can be longer than the request.
@@ -147,7 +145,7 @@ def _as_transaction(bucket: bytes, by_ttl: _ItemsByTtl, data_version: int) -> Tr
         encode_command(transaction)
     except InvalidRequest:
         return None
-    return None if data_version < RAISED_LIMITS_SINCE and v9_refusal(transaction) else transaction
+    return transaction
 
 
 async def _put_each(backend: WriteBackend, bucket: bytes, by_ttl: _ItemsByTtl) -> int:

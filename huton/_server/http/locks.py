@@ -15,7 +15,7 @@ from huton._runtime.backend.ttl import ttl_ns
 from huton._server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 from huton._util.text import bytes_to_json_field
 from huton.core.access.policy import FULL_ACCESS, Permissions, Role
-from huton.core.kv.commands import COMMAND_SINCE, Acquire, ForceRelease, Release, Renew
+from huton.core.kv.commands import Acquire, ForceRelease, Release, Renew
 from huton.core.kv.coordination.locks import LockRecord, LockRequester, get_lock, is_abandoned, scan_locks
 from huton.core.kv.coordination.semaphores import ForceReleasePermit, SemaphoreRecord, is_permit_held, scan_semaphores
 from huton.core.kv.coordination.turns import TURN_PREFIX
@@ -125,8 +125,7 @@ async def delete_lock(context: ServerContext, request: Request) -> Response:
         state = await linearizable_state(context.backend)
         lock = get_lock(state, name)
         if lock is not None and lock.fence == fence and token in (None, lock.holder.token):
-            named = context.backend.data_version >= COMMAND_SINCE[ForceRelease]
-            command = ForceRelease(name, fence) if named else Release(name, lock.holder.token)
+            command = ForceRelease(name, fence)
         elif token is None and is_permit_held(state, name, fence):
             command = ForceReleasePermit(name, fence)
     elif token is not None:

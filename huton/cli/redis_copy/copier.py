@@ -138,8 +138,6 @@ class Copier:
             raise Refused(info.error)
         if info.type not in TYPES:
             raise Refused(f"the type {info.type} is not supported")
-        if info.type == "stream" and not self.target.has_groups:
-            raise Refused("a cluster member runs an older version that cannot import a stream: upgrade it first")
         if len(info.key) not in lengths:
             raise Refused(f"expected a key of {lengths[0]} to {lengths[-1]:,} bytes, got {len(info.key):,}")
         if info.type == "string":

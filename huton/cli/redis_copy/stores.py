@@ -12,7 +12,6 @@ from huton._util.system.terminal import encode_argument
 from huton._util.text import quote_bytes
 from huton.cli.client.http_client import CollectionPair, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.redis_copy.values import TYPES, Command, KeyInfo, Refused, Store, checked, to_dict
-from huton.core.kv.values.streams import GROUPS_SINCE
 from huton.errors import CommandFailed, ConfigError, InvalidRequest, OutcomeUnknown, PermissionDenied, RequestError
 
 URL_OPTIONS: Final = ("db", "username", "password", "socket_timeout", "socket_connect_timeout")
@@ -204,7 +203,6 @@ class BucketStore(Store):
         self.size_limit = client.usage(bucket)["size_limit"]
         limits = client.run_commands(bucket, [])
         self.key_lengths, self.value_bytes_max = range(1, limits["key_bytes_max"] + 1), limits["value_bytes_max"]
-        self.has_groups = client.status()["data_version"] >= GROUPS_SINCE
 
     def count(self) -> int:
         return int(self._client.usage(self._bucket)["keys"])

@@ -86,7 +86,6 @@ class Store:
         key_lengths, value_bytes_max: the sizes that the store accepts.
         size_limit: the total size above which the store evicts keys.
         has_field_ttls: whether the fields of a hash can expire.
-        has_groups: whether it has the commands on consumer groups, which the copy of any stream needs.
     """
 
     name: str
@@ -94,7 +93,6 @@ class Store:
     value_bytes_max = 512 << 20
     size_limit: int | None = None
     has_field_ttls = False
-    has_groups = True
     has_hyperloglog = False
 
     def count(self) -> int:

@@ -12,7 +12,8 @@ from huton.core.kv.commands import Command, Delete, Set, TransactionCommand, enc
 from huton.core.kv.limits import LIMITS
 from huton.core.kv.receipts import PopWithReceipt
 from huton.core.kv.values.pops import Popped, PutBack
-from huton.core.wire.rpc import RPC_VERSION, check_reply_size
+from huton.core.wire.frames import FRAME_BYTES_MAX
+from huton.core.wire.rpc import check_reply_size
 from huton.errors import CommandFailed, InvalidRequest
 from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
 from tests.core.kv.scripts.harness import Scripts, operation
@@ -102,7 +103,7 @@ def test_large_pop_is_put_back_in_commands_that_fit() -> None:
     assert tuple(element for part in reversed(parts) for element in part.elements) == elements
 
 
-def test_older_client_gets_an_error_for_a_reply_that_exceeds_its_frames() -> None:
-    check_reply_size(bytes(LIMITS.result_bytes), RPC_VERSION)
-    with pytest.raises(InvalidRequest, match="this client"):
-        check_reply_size(bytes(32 << 20), 3)
+def test_a_client_gets_an_error_for_a_reply_that_exceeds_its_frames() -> None:
+    check_reply_size(bytes(LIMITS.result_bytes))
+    with pytest.raises(InvalidRequest, match="a client"):
+        check_reply_size(bytes(FRAME_BYTES_MAX))

@@ -14,7 +14,7 @@ from huton._runtime.backend.submit import WatchBackend
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.local_node import LocalNode
 from huton._util.text import quote_bytes
-from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
+from huton.core.kv.commands import Acquire, AcquireAttempt
 from huton.errors import LockTaken, RequestError
 
 
@@ -48,11 +48,7 @@ class ClientLockService:
             LockTaken: another caller holds the lock.
             RequestError: see ``LockLease.acquire``.
         """
-        if not self.backend.data_version:
-            await self.backend.wait_for_cluster()
-        # Older members have no attempt ids. A release could then undo another request, so the lock is left to expire.
-        if has_attempt_id := self.backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
-            command = AcquireAttempt.from_acquire(command, self.node.env.random.randbytes(TOKEN_BYTES))
+        command = AcquireAttempt.from_acquire(command, self.node.env.random.randbytes(TOKEN_BYTES))
         lease = local_lease(self.backend, TaskSleeper(self.backend, self.node.env.clock), command)
         errors: list[Exception] = []
         disconnected = trio.Event()
@@ -73,7 +69,7 @@ class ClientLockService:
                     errors.append(error)  # The nursery would wrap it in an exception group.
                 nursery.cancel_scope.cancel()
         finally:
-            if has_attempt_id and (disconnected.is_set() or not lease.fence):
+            if disconnected.is_set() or not lease.fence:
                 self.node.start_soon(self._release, lease)
         if disconnected.is_set():
             raise trio.BrokenResourceError("the client disconnected")
