@@ -7,10 +7,12 @@ PYTEST_DONT_REWRITE: without this marker, pytest warns if huton is imported befo
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-import_module("huton._util.system.eager_imports")  # This comes first, because it affects every later import.
+if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+    import_module("huton._util.system.eager_imports")  # This comes first, because it affects every later import.
 import_module("huton._moved")  # It installs the finder that stored pickles need.
 
 if TYPE_CHECKING:

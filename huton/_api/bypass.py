@@ -21,6 +21,10 @@ BYPASS_MESSAGE: Final = (
     "transaction.publish(...) or task.using(transaction=transaction). To make it on purpose, and again in each retry, "
     "put it in `with huton.outside_transaction():`"
 )
+JOB_MESSAGE: Final = (
+    "this would finish the job even if the open transaction fails: pass finishing=job to the transaction, and use "
+    "buckets within it. To do it on purpose, put it in `with huton.outside_transaction():`"
+)
 NESTED_MESSAGE: Final = (
     "transactions cannot be nested, because the inner one would commit by itself, and again in each retry: use the "
     "open transaction with bucket.within(transaction) or task.using(transaction=transaction). To make this call on "

@@ -274,11 +274,8 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     async def _may_have_changed(self, since: int) -> bool:
         """Return False if no key of the mirror has changed between the revision *since* and a linearizable read."""
         backend, query = self._backend, ChangesQuery(since, INTEGER_MAX, KEYS_MAX)
-        try:
-            # A node in this process has just made that read, and lists its changes only through ``query_at``.
-            _, _, keys = await backend.query(query) if backend.is_remote else backend.query_at(query, since)
-        except InvalidRequest:  # The member runs an older version.
-            return True
+        # A node in this process has just made that read, and lists its changes only through ``query_at``.
+        _, _, keys = await backend.query(query) if backend.is_remote else backend.query_at(query, since)
         return keys is None or any(
             bucket == self._bucket and (not key or key.startswith(self._prefix)) for bucket, key in keys
         )

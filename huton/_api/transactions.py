@@ -49,9 +49,9 @@ class Transaction:
     nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
     In the block, and in the tasks that it starts, a call through an ordinary bucket, collection, queue or task of the
-    same cluster raises ``InvalidRequest``. So do ``Node.publish`` and a further transaction. To make such a call on
-    purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized functions, log handlers
-    and Django's cache work as usual, and are not a part of the transaction.
+    same cluster raises ``InvalidRequest``. So do ``Node.publish``, finishing a job and a further transaction. To make
+    such a call on purpose, use ``outside_transaction``. Locks, rate limits, views, watches, mirrors, memoized
+    functions, log handlers and Django's cache work as usual, and are not a part of the transaction.
 
     Entering the block can raise the errors of a linearizable read. Leaving it can raise the errors of a write.
     """

@@ -9,13 +9,12 @@ import pytest
 import trio
 
 import huton
-from huton import Closed, Conflict, InvalidRequest, NoLeader
+from huton import Closed, Conflict, NoLeader
 from huton._api.retries import ATTEMPTS_MAX, TURNS_MAX, run_with_retries
 from huton._runtime.backend.transactions.turns import Turns
 from huton.core.kv.commands import Acquire, Release, TransactionCommand
 from huton.core.kv.coordination.locks import scan_locks
 from huton.core.kv.coordination.turns import turn_lock_name
-from huton.core.kv.queries import TurnsQuery
 from tests.runtime.backend.fake_cluster import about, on_fake_cluster, settle, takes
 
 pytestmark = pytest.mark.slow
@@ -71,9 +70,9 @@ async def hold_turn(cluster, key, seconds):
 
 
 @on_fake_cluster
-async def test_without_turns_the_backoff_doubles_until_the_last_attempt(cluster):
+async def test_without_turns_the_backoff_doubles_until_the_last_attempt(cluster, monkeypatch):
     caller = Caller(cluster)
-    caller.node.fail(InvalidRequest, TurnsQuery, times=inf)
+    monkeypatch.setattr("huton._api.retries.OPTIMISTIC_ATTEMPTS", inf)
     with pytest.raises(Conflict, match="tried 50 times") as caught:
         await caller.transact("n" * 60)
 

@@ -42,6 +42,7 @@ def test_secret_is_independent_of_file_format(data: bytes, tmp_path: Path) -> No
         (b"t\xf6k\xe9n\n", "UTF-8"),
         ("token".encode("utf-16"), "not UTF-8"),
         ("token".encode("utf-16-le"), "not UTF-8"),
+        (b"```\ntoken\n```\n", "Markdown fence"),
         (b"to\x1bken", "unprintable"),
     ],
 )

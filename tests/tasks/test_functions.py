@@ -213,6 +213,20 @@ def test_a_full_disk_does_not_use_a_try_through_the_time_limit(full_s, tries, er
 
 
 @simulated
+def test_progress_is_no_part_of_a_transaction(tasks):
+    @tasks.task
+    def count():
+        with tasks.node.transaction():
+            tasks.progress(1, 2)
+        return tasks.run(tasks.current().id).info().progress.done
+
+    run = count.enqueue()
+    tasks.work(burst=True)
+
+    assert run.result(timeout=0) == 1
+
+
+@simulated
 def test_a_cancelled_task_ends_at_its_next_report(tasks):
     reached = []
 

@@ -10,6 +10,7 @@ from weakref import ref
 import trio
 
 from huton._api.arguments import Seconds
+from huton._api.bypass import JOB_MESSAGE, refuse_bypass
 from huton._api.codecs import Coder
 from huton._api.interrupt_cleanup import current_guard, guard_exit
 from huton._api.queues.arguments import check_reason, decode_name, delay_ns, describe_failure
@@ -62,10 +63,11 @@ class Job(Generic[V]):
     16 later leases have expired too. A dead job whose key a new job has taken stays dead.
     """
 
-    def __init__(self, lease: Lease, coder: Coder[V, Any], guard: ThreadGuard) -> None:
+    def __init__(self, lease: Lease, coder: Coder[V, Any], guard: ThreadGuard, backend: object) -> None:
         self._lease: Final = lease
         self._coder = coder
         self._guard: Final = guard
+        self._backend: Final = backend
         self._value: V = _UNDECODED
         self._blocks: list[JobBlock] = []
         self._is_done: trio.Event | None = None
@@ -184,7 +186,12 @@ class Job(Generic[V]):
 
     # ------------------------------------------------------------------ in the node's event loop
 
+    def _checked_backend(self) -> object:
+        refuse_bypass(self._backend, JOB_MESSAGE)
+        return self._backend
+
     async def _finish(self, action: Action, reason: str = "", delay: int | None = None) -> None:
+        self._checked_backend()
         lease = self._lease
         self._guard.check_process()
         if lease.ending is None:
@@ -263,9 +270,10 @@ class JobBlock:
 
         Raises:
             LeaseLost: the lease is not held.
-            InvalidRequest: the job is in another block.
+            InvalidRequest: the job is in another block, or the caller is in a transaction.
         """
         self.job.check()
+        self.job._checked_backend()
         self.job._blocks.append(self)
         if self.job._blocks[0] is not self:
             self.job._blocks.remove(self)

@@ -113,7 +113,7 @@ class Queue(Generic[V]):
             return None
         if (register := on_discard.get()) is not None:
             register(lease.release)
-        return Job(lease, self._options.coder, consumer.guard)
+        return Job(lease, self._options.coder, consumer.guard, self._backend)
 
     def jobs(self, *, timeout: Seconds | None = None) -> AsyncIterator[Job[V]]:
         """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""

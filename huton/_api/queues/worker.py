@@ -232,7 +232,7 @@ class Worker:
         self._delivery_count += 1
         lease.on_done += (self._on_done, slot.prepare_next)
         lease.on_reserved = slot.prepare_next
-        return Job(lease, self.options.coder, self.consumer.guard)
+        return Job(lease, self.options.coder, self.consumer.guard, self._backend)
 
     def _on_done(self, lease: Lease) -> None:
         del self._open[lease]

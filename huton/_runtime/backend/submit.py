@@ -15,6 +15,7 @@ from typing import Final, Protocol, TypeVar
 
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._util.pacing import pace
+from huton._util.version import DATA_VERSION_MIN
 from huton.core.kv.commands import (
     COMMAND_SINCE,
     KEYS_MAX,
@@ -170,7 +171,7 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
     if backend.data_version < min_version:
         await require_version(backend, min_version)
     if backend.data_version < RAISED_LIMITS_SINCE and (refusal := v9_refusal(command)) is not None:
-        await prefer_version(backend, RAISED_LIMITS_SINCE)
+        await backend.request_version(RAISED_LIMITS_SINCE)
         if backend.data_version < RAISED_LIMITS_SINCE:
             raise refusal
     result = decode_result(await backend.submit(partial(encode_command, command)))
@@ -231,6 +232,9 @@ async def submit_transaction(backend: WriteBackend, transaction: TransactionComm
     """
     if is_too_large(transaction):
         raise InvalidRequest(f"expected a transaction of at most {KEYS_MAX} keys, got more")
+    if backend.data_version < DATA_VERSION_MIN:
+        parts = (*transaction.then, *transaction.otherwise)
+        await require_version(backend, max([part.since for part in parts], default=transaction.since))
     if backend.data_version < LeaseHeld.since and LeaseHeld in map(type, transaction.conditions):
         await require_version(backend, LeaseHeld.since)
     while True:

@@ -33,6 +33,8 @@ def read_secret(option: str, path: Path | None) -> str | None:
     secret = next((line for line in lines if line), None)
     if secret is None:
         raise ConfigError(f"{option}: {path} is empty")
+    if secret.startswith("```"):  # Anyone could guess this line.
+        raise ConfigError(f"{option}: {path} begins with a Markdown fence; keep only the secret in it")
     if not secret.isprintable():
         raise ConfigError(f"{option}: {path} contains an unprintable character; use printable text only")
     return secret

@@ -5,7 +5,7 @@ Importing a module declares its commands, types and handlers, so huton needs eac
 
 import sys
 
-if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+if sys.version_info >= (3, 15):
     _earlier_filter = sys.get_lazy_imports_filter()
 
     def _may_be_lazy(importer: str, name: str, fromlist: tuple[str, ...] | None) -> bool:

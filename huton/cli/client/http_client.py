@@ -27,6 +27,7 @@ import attrs
 from huton._util.security.keys import KeyContext, explain_key_failure
 from huton._util.system.terminal import encode_argument
 from huton._util.text import bytes_to_json_field, escape_controls
+from huton._util.version import OLDEST_PEER_RELEASE
 from huton.config import Address
 from huton.errors import (
     AdminRequestRefused,
@@ -34,6 +35,7 @@ from huton.errors import (
     HutonError,
     InvalidRequest,
     NoLeader,
+    NotUpgraded,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
@@ -186,7 +188,10 @@ class NodeClient:
 
     def status(self) -> dict[str, Any]:
         """Return the status of the agent and its cluster, from ``/v1/status``."""
-        return self._get_json("/v1/status", "cluster_id", "members")
+        status = self._get_json("/v1/status", "cluster_id", "members")
+        if "oldest_release" not in status:
+            raise NotUpgraded(f"{self.target} runs a release of huton before {OLDEST_PEER_RELEASE}: upgrade it")
+        return status
 
     def is_ready(self) -> bool:
         """Return whether the node can complete a linearizable read. This needs no token."""

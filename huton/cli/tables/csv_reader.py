@@ -55,7 +55,7 @@ def read_csv_records(
         return
     if dialect.header:
         skipped, delimiter = _find_header(sample, line, delimiter or DELIMITERS, columns)
-        _check_skipped(sample[: skipped + 1], line, delimiter)
+        _check_skipped(sample[: skipped + 1], line, delimiter, columns)
         if any(text.strip(f"{delimiter} \r\n") for text in sample[:skipped]):
             report.warn(f"skipped {skipped} {'line' if skipped == 1 else 'lines'} above the header")
         sample, line = sample[skipped:], line + skipped
@@ -96,6 +96,7 @@ def _rows_to_records(
             raise BadRow(line, f"column {columns.ttl} is ambiguous: {advice}")
     has_elements = columns.allows_elements and "type" in names and "member" in names
     record: dict[str, str] = {}
+    bare_names = {"", *_bare_names(first)} if header else set()
     body = rows if header else chain([(line, first)], rows)
     for line, cells in body:
         if len(cells) > len(names):
@@ -116,9 +117,10 @@ def _rows_to_records(
                 advice = f"name it in the header, or quote cells that contain {rows.delimiter!r}"
                 raise BadRow(line, f"the row has a cell in a column without a name: {advice}")
             record.pop("", None)
+        # An export may have the key "key" with the value "value", but its TTL is never "ttl".
+        if _bare_name(cells[0]) in bare_names and {"", *_bare_names(cells)} == bare_names:
+            raise BadRow(line, "the row repeats the header: remove it, or import each table on its own")
         if not exported:
-            if header and cells == first:
-                raise BadRow(line, "the row repeats the header: remove it, or import each table on its own")
             if record.get(required[0], "").startswith("# "):
                 report.warn_once(line, "the row looks like a comment, and is imported as data")
             for name in required:
@@ -128,6 +130,14 @@ def _rows_to_records(
         yield line, record
     if not exported and _TOTAL_ROW.fullmatch(record.get(required[0], "")):
         report.warn_once(line, "the last row looks like a spreadsheet's total, and is imported as data")
+
+
+def _bare_name(cell: str) -> str:
+    return cell.strip(_PADDING + '"').casefold()  # After a byte-order mark, quotes stay in the cell.
+
+
+def _bare_names(cells: list[str]) -> Iterator[str]:
+    return map(_bare_name, cells)
 
 
 class _RowReader:
@@ -284,14 +294,19 @@ def _find_header(sample: list[str], line: int, delimiters: str, columns: Columns
     return -index, best
 
 
-def _check_skipped(lines: list[str], line: int, delimiter: str) -> None:
+def _check_skipped(lines: list[str], line: int, delimiter: str, columns: Columns) -> None:
     """Raise ``BadRow`` if a line above the header, which is the last of *lines*, has the shape of a row.
 
-    Sorting a file moves its header among the rows. A title has fewer cells, or only one that is not empty.
+    Sorting a file moves its header among the rows. A title has too few cells for a row, too many, or only one that is
+    not empty. An export has no title.
     """
     *above, header = (next(csv.reader([text], delimiter=delimiter), []) for text in lines)
+    wanted = {name.casefold() for name in columns.required()}
+    width = max([at for at, name in enumerate(_bare_names(header), 1) if name in wanted], default=len(header))
     for number, cells in enumerate(above, line):
-        if len(cells) == len(header) and sum(map(bool, cells)) > 1 and not cells[0].startswith("#"):
+        fits = width <= len(cells) <= len(header) and any(cells)
+        is_title = fits and (sum(map(bool, cells)) == 1 or cells[0].startswith("#"))
+        if fits and (not is_title or (is_export_header(lines[-1]) and len(cells) == len(header))):
             advice = "move the header to the top, or begin this line with # if it is a title"
             raise BadRow(number, f"the line looks like a row, but the header is on line {line + len(above)}: {advice}")
 

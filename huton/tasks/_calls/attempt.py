@@ -271,7 +271,8 @@ class Attempt:
             state = self.own(store.state(self.id))
             store.save(self.id, state, attrs.evolve(state, **fields))
 
-        await self.commit_from_task(runtime, change)
+        with huton.outside_transaction():
+            await self.commit_from_task(runtime, change)
 
 
 def _replaced_by(error: BaseException) -> BaseException | None:

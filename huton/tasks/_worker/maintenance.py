@@ -68,8 +68,12 @@ def maintenance(application: Application, queues: Sequence[str], concurrency: in
 
     def keep_limits() -> None:
         for step in (declarations.check, migrate, declarations.reclaim_slots):
-            with suppress(*IGNORED_ERRORS):
+            try:
                 step()
+            except huton.NotUpgraded as error:
+                application.log.warning("tasks with a limit or a rate cannot start: %s", error)
+            except IGNORED_ERRORS:
+                pass
 
     def migrate() -> None:
         declarations.migrate(

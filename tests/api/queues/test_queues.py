@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 import huton
+from huton import outside_transaction
 from huton.errors import Conflict, LeaseLost
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import RUNTIMES
@@ -136,7 +137,8 @@ async def transactions(rt, node, name):
         async with node.transaction() as t:
             t.bucket(name).get("n")
             t.queue(name, codec="json").put("lost")
-            await bucket.set("n", b"0")
+            with outside_transaction():
+                await bucket.set("n", b"0")
     async with node.transaction() as t:
         t.queue(name, codec="json").put_many([1, 2], priority=-1)
         t.queue(name, codec="json").put(0, key="chain")

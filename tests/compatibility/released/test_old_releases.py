@@ -14,11 +14,13 @@ import trio
 
 import huton
 from huton._api.open import open_node
-from huton._runtime.backend.submit import require_version
+from huton._runtime.backend.submit import require_version, submit_transaction
 from huton._runtime.node.system import stream_from_socket
 from huton._runtime.shared.directory import SharedDirectory
 from huton._util.system.local_sockets import for_trio
 from huton._util.version import DATA_VERSION, DATA_VERSION_MIN
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.redis.calls import Call
 from huton.core.wire.frames import Frame, FrameKind, FrameReader, encode_frame
 from huton.core.wire.handshake import PROTOCOL_VERSION_MIN, Hello, Refusal, decode_handshake, encode_handshake
 from huton.core.wire.rpc import (
@@ -177,6 +179,22 @@ async def test_a_node_that_cannot_be_asked_for_a_version_is_reported_as_old(tmp_
     async with open_node(single_node_config(tmp_path)) as node, huton.connect(str(node.address), **TIMEOUTS) as client:
         with pytest.raises(huton.NotUpgraded, match="upgrade and restart it"):
             await require_version(client._backend, DATA_VERSION + 1)
+        monkeypatch.setattr("huton._runtime.backend.remote.backend.DATA_VERSION_MIN", DATA_VERSION + 1)
+        with pytest.raises(huton.NotUpgraded, match="upgrade and restart it"):
+            await client.wait_ready()
+
+
+@pytest.mark.parametrize("call", ["long key", "transaction"])
+async def test_the_first_call_on_old_data_raises_the_version(tmp_path: Path, call: str) -> None:
+    unpack(HERE / "format-7" / "data.tgz", tmp_path)
+    config = attrs.evolve(single_node_config(tmp_path, heartbeat_interval=0.4), name="one")
+
+    async with open_node(attrs.evolve(config, data_dir=tmp_path / "checkpointed")) as node:
+        if call == "long key":
+            await node.bucket("new").set("k" * 500, b"")
+        else:
+            await submit_transaction(node._backend, TransactionCommand((), (Call(b"new", (b"SADD", b"k", b"m")),)))
+        assert await node.bucket("new").count() == 1
 
 
 @pytest.mark.parametrize("version", [10, 11])

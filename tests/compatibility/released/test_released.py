@@ -112,7 +112,7 @@ def unpack(released: Path, path: Path) -> None:
 
 def check_contents(node: Node, expected: dict[str, Any]) -> None:
     """Check that the node's local state matches *expected*, with no extra bucket except ``NEW_BUCKET``."""
-    with node.view() as view:
+    with node.view_local() as view:
         found = {
             name: [
                 [

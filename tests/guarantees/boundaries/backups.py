@@ -31,11 +31,7 @@ def restore(state: StateReader) -> MemoryState:
 def damage_backup(state: StateReader, below: Callable[[int], int]) -> None:
     """Try each kind of damage on a random record of a backup of *state*."""
     restore(state)
-    records = _read(file := _back_up(state))
-    if state.get(b"c") is None and all(isinstance(each, tuple) for each in records) != file.startswith(
-        b"huton-backup 1"
-    ):
-        raise AssertionError(f"a backup of {records} has the wrong format version")
+    records = _read(_back_up(state))
     if _read(_write(records)) != records:
         raise AssertionError(f"a backup with one block for each of {records} is read differently")
     copies: dict[str, list[list[BackupRecord]]] = {}

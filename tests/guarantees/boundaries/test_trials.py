@@ -19,22 +19,22 @@ KINDS = {kind.__name__.removesuffix("Trial"): kind for kind in TRIALS}
 
 # fmt: off
 CHANGES = (
-    ("Bucket", "kv.absence_marks:stayed_absent", "revision <= since", "revision < since"),
-    ("Watch", "backend.waiting.watch_cursor:WatchCursor._track_dirty_keys", "not key or ", ""),
-    ("Cache", "kv.size_limit:SizeAccount.check_fits", "size > self.limit", "size >= self.limit"),
-    ("Collection", "kv.values.elements:scan_tree", "examined == count or ", ""),
-    ("Pattern", "kv.redis.patterns:GlobPattern.matches", "tail >= position and ", ""),
-    ("Range", "kv.values.streams:parse_id", "part <= PART_MAX", "part < PART_MAX"),
-    ("Script", "kv.scripts.store:add_script", "first >= QUEUE", "first > QUEUE"),
-    ("Lock", "kv.coordination.locks:is_held", "< lock.until", "<= lock.until"),
-    ("Holder", "backend.leases.lock_lease:LockLease.release", "< deadline", "<= deadline"),
-    ("Semaphore", "kv.coordination.semaphores:is_permit_held", "< holder.until", "<= holder.until"),
-    ("RateLimit", "kv.coordination.rate_limits:Hit.execute", "cost > capacity or ", ""),
-    ("Queue", "kv.queues.backup:_to_backup", "job.at > now", "job.at >= now + 2"),
-    ("Queue", "kv.queues.audit:_Audit._check_job", " or not 0 <= job.attempts <= job.tries", ""),
-    ("Queue", "kv.queues.backup:QueueRecordCheck._accepts_jobs", "job.at <= 0", "job.at < 0"),
-    ("Worker", "backend.leases.job_ledger:Isolation.offer", " and self._is_idle(ledger)", ""),
-    ("Shipper", "archive.shipper:Shipper._is_due", "since >= factor", "since > factor"),
+    ("Bucket", "core.kv.absence_marks:stayed_absent", "revision <= since", "revision < since"),
+    ("Watch", "_runtime.backend.waiting.watch_cursor:WatchCursor._track_dirty_keys", "not key or ", ""),
+    ("Cache", "core.kv.size_limit:SizeAccount.check_fits", "size > self.limit", "size >= self.limit"),
+    ("Collection", "core.kv.values.elements:scan_tree", "examined == count or ", ""),
+    ("Pattern", "core.kv.redis.patterns:GlobPattern.matches", "tail >= position and ", ""),
+    ("Range", "core.kv.values.streams:parse_id", "part <= PART_MAX", "part < PART_MAX"),
+    ("Script", "core.kv.scripts.store:add_script", "first >= QUEUE", "first > QUEUE"),
+    ("Lock", "core.kv.coordination.locks:is_held", "< lock.until", "<= lock.until"),
+    ("Holder", "_runtime.backend.leases.lock_lease:LockLease.release", "< deadline", "<= deadline"),
+    ("Semaphore", "core.kv.coordination.semaphores:is_permit_held", "< holder.until", "<= holder.until"),
+    ("RateLimit", "core.kv.coordination.rate_limits:Hit.execute", "cost > capacity or ", ""),
+    ("Queue", "core.kv.queues.backup:_to_backup", "job.at > now", "job.at >= now + 2"),
+    ("Queue", "core.kv.queues.audit:_Audit._check_job", " or not 0 <= job.attempts <= job.tries", ""),
+    ("Queue", "core.kv.queues.backup:QueueRecordCheck._accepts_jobs", "job.at <= 0", "job.at < 0"),
+    ("Worker", "_runtime.backend.leases.job_ledger:Isolation.offer", " and self._is_idle(ledger)", ""),
+    ("Shipper", "core.archive.shipper:Shipper._is_due", "since >= factor", "since > factor"),
 )
 # fmt: on
 

@@ -42,15 +42,20 @@ def is_busy():
 
 def hold_the_reply_of_the_pop():
     """The cluster has removed the element, but the caller does not have it until the program stops."""
-    write = blocking._Attempt._write
+    write, submit, attempts = blocking._write, blocking._Attempt._submit, {}
 
-    async def write_and_wait(attempt, command):
-        result = await write(attempt, command)
-        reached.add("pop")
-        await until(lambda: attempt._is_abandoned or attempt._backend.held_leases._closing)
+    async def note_attempt(attempt, allow_close):
+        attempts[id(attempt._call)] = attempt
+        await submit(attempt, allow_close)
+
+    async def write_and_wait(backend, command):
+        result = await write(backend, command)
+        if attempt := attempts.get(id(command)):
+            reached.add("pop")
+            await until(lambda: attempt._is_abandoned or backend.held_leases._closing)
         return result
 
-    blocking._Attempt._write = write_and_wait
+    blocking._write, blocking._Attempt._submit = write_and_wait, note_attempt
 
 
 def open_node(api):

@@ -69,7 +69,7 @@ def test_calls_outlast_the_shorter_timeout_of_the_first_program():
             calls += [
                 pool.submit(bucket.increment, "n"),
                 pool.submit(bucket.get, "n"),
-                pool.submit(node.view().__enter__),
+                pool.submit(lambda: node.view().__enter__()),
             ]
             sleep_at_least(2)
             with huton.sync.open("b", **second):

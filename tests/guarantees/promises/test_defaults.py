@@ -119,6 +119,14 @@ async def test_a_transaction_cannot_be_bypassed(node, random):
         partial(node.transact, lambda _: None),
         partial(in_block, node, done),
     ]
+    await done(node.queue("taken").put(b""))
+    job = await done(node.queue("taken").take())
+
+    async def in_job_block():
+        async with entered(job):
+            pass
+
+    calls += [job.ack, job.retry, job.fail, job.release, in_job_block]
 
     async def refuse_all():
         for call in random.sample(calls, len(calls)):
@@ -153,6 +161,7 @@ async def test_a_transaction_cannot_be_bypassed(node, random):
     expected = {b"joined": 2, b"on purpose": 4, b"outlived": 2}
     assert dict(await listed(bucket.items())) == ({b"joined": 2, b"on purpose": 2} if is_blocking(node) else expected)
     assert (await done(queue.counts())).added == added
+    await done(job.ack())
 
 
 @everywhere

@@ -24,6 +24,7 @@ from tests.guarantees.restore_on_start.model import Setup, read_state
 from tests.guarantees.restore_on_start.world import Machine
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, content
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
+from tests.system.cluster.next_version import patch_data_version
 
 pytestmark = pytest.mark.anyio
 
@@ -279,9 +280,11 @@ def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
 @pytest.mark.slow
 @pytest.mark.parametrize(("share", "bases"), [(1.9, 0), (2, 1)])
 def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(share, bases, monkeypatch):
+    patch_data_version(monkeypatch)
+
     @Setup().run
     async def _(deployment):
-        await run_job(machine := Machine(deployment.world), deployment.settings | {"data_version": 11}, "a")
+        await run_job(machine := Machine(deployment.world), deployment.settings | {"data_version": DATA_VERSION}, "a")
         held_until = deployment.world.epoch + 7 * 86_400
         await trio.sleep(100)
         stored = deployment.world.objects().keys()
@@ -290,6 +293,6 @@ def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(sh
 
         assert sum(name.endswith(".base") for name in deployment.world.objects().keys() - stored) == bases
         status = machine.node.status()
-        assert (status.data_version, status.held_until) == (11, pytest.approx(held_until, abs=1))
+        assert (status.data_version, status.held_until) == (DATA_VERSION, pytest.approx(held_until, abs=1))
         await trio.sleep(1)
         assert leftovers(machine) == []

@@ -169,17 +169,6 @@ def test_a_failed_backup_after_sigterm_is_reported(log_interval):
             assert "403" in await stop(trio.Event())
 
 
-def test_only_restore_on_start_ends_the_hold_of_a_version_without_timelines():
-    @Setup(log_interval=None).run
-    async def _(deployment):
-        await run_job(machine := Machine(deployment.world), {"data_version": 10}, "a")
-        for settings, version in (({"restore": None}, 10), ({}, 11)):
-            await machine.start(**deployment.settings | settings)
-            await trio.sleep(2)
-            assert machine.node.status().data_version == version
-            await machine.stop()
-
-
 def test_an_upgraded_node_warns_if_its_first_backup_fails(monkeypatch, caplog):
     async def refuse_backups(store, name, *args, upload=ObjectStore.upload):
         if name.endswith(".backup"):

@@ -561,7 +561,7 @@ def test_program_learns_why_the_node_cannot_move_to_its_settings(host):
 def test_data_version_is_pinned_from_the_first_message_of_an_older_program(host, monkeypatch):
     """A process that takes over begins with the pin, because it does not know its programs yet."""
     pins = []
-    monkeypatch.setattr(VersionHold, "pin", lambda _, is_pinned: pins.append(is_pinned))
+    monkeypatch.setattr(VersionHold, "pin", lambda _, ceiling: pins.append(ceiling is not None))
 
     @host.run
     async def _():
@@ -589,8 +589,6 @@ def test_data_version_is_pinned_from_the_first_message_of_an_older_program(host,
     [
         pytest.param(CLOSING_PREFACE, True, None, True, id="close"),
         pytest.param(b"", True, None, False, id="SIGTERM"),
-        pytest.param(b"", False, None, True, id="close in huton 0.7"),
-        pytest.param(b"", False, SETTLE_S + 0.5, True, id="close in huton 0.7 after a crash"),
         pytest.param(b"", False, 1, False, id="SIGTERM before the program has reconnected"),
     ],
 )

@@ -14,6 +14,7 @@ import huton
 from huton._util.settings_table import SETTINGS
 from huton._util.version import DATA_VERSION
 from huton.core.raft import configurations
+from tests.support.files import find_files
 from tests.support.releases import python_for
 
 NEXT_VERSION = DATA_VERSION + 1
@@ -41,7 +42,7 @@ def patch_data_version(monkeypatch: pytest.MonkeyPatch, version: int = NEXT_VERS
     """Let the nodes of this process read the data *version*."""
     _skip_if_compiled()
     # Each module has its own copy of the constant. One that was imported during the test would keep the patched value.
-    for path in PACKAGE.rglob("*.py"):
+    for path in find_files(PACKAGE, "**/*.py"):
         name = ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts).removesuffix(".__init__")
         if name not in sys.modules and not name.startswith("huton.sim") and b"DATA_VERSION" in path.read_bytes():
             import_module(name)

@@ -28,13 +28,14 @@ from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.handshake import old_node_error
 from huton._runtime.rpc.thread_writes import ThreadWriter
 from huton._util.declined import DECLINED, Declined
+from huton._util.version import DATA_VERSION_MIN
 from huton.config import Address, parse_address
 from huton.core.kv.commands import Acquire, TransactionCommand, decode_command, encode_command
 from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
-from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded
+from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded, PermissionDenied
 
 R = TypeVar("R")
 
@@ -99,13 +100,19 @@ class RpcBackend:
 
     async def wait_for_cluster(self) -> None:
         self.data_version = int(await self.connection.client.query(b""))
+        if self.data_version < DATA_VERSION_MIN:
+            with suppress(PermissionDenied):
+                await self._ask_for_version(self.data_version)  # Only a node that is too old reacts to this.
 
     async def request_version(self, version: int) -> None:
+        await self._ask_for_version(version)
+        await self.wait_for_cluster()
+
+    async def _ask_for_version(self, version: int) -> None:
         try:
             await self.connection.call("request_version", version)
         except InvalidRequest:  # The node lacks the method. Its welcome does not show that it is too old.
             raise old_node_error(self.connection.client.welcome) from None
-        await self.wait_for_cluster()
 
     def was_delayed_since(self, time: int) -> bool:
         kept_alive_at = self.connection.client.calls.kept_alive_at

@@ -23,7 +23,6 @@ from huton._runtime.backend.submit import (
     ReadWriteBackend,
     linearizable_state,
     prefer_version,
-    require_version,
     submit,
     submit_transaction,
 )
@@ -269,9 +268,8 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
 async def _request_version(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> None:
     """Ask for the data version that the *queued* commands need."""
     if session.backend.data_version < DATA_VERSION:
-        await require_version(session.backend, TransactionCommand.since)
         versions = [row.preferred_version(command) for _, command in queued if (row := TABLE.get(command[0].upper()))]
-        await prefer_version(session.backend, max(versions, default=0))
+        await prefer_version(session.backend, max([TransactionCommand.since, *versions]))
         for _, command in queued:
             if command[0].upper() in SCRIPT_COMMANDS:
                 await request_script_version(session, command)
@@ -279,6 +277,8 @@ async def _request_version(session: RedisSession, queued: Sequence[tuple[object,
 
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
     """Describe the first of the *queued* commands that the cluster is too old to run in a transaction, if any."""
+    if session.backend.data_version < TransactionCommand.since:
+        return "transactions"
     for _, command in paced(queued):
         if command[0].upper() in SCRIPT_COMMANDS and session.backend.data_version < SCRIPTS_SINCE:
             return "scripts in transactions"
