@@ -187,7 +187,7 @@ async def test_a_node_that_cannot_be_asked_for_a_version_is_reported_as_old(tmp_
 @pytest.mark.parametrize("call", ["long key", "transaction"])
 async def test_the_first_call_on_old_data_raises_the_version(tmp_path: Path, call: str) -> None:
     unpack(HERE / "format-7" / "data.tgz", tmp_path)
-    config = attrs.evolve(single_node_config(tmp_path, heartbeat_interval=0.4), name="one")
+    config = attrs.evolve(single_node_config(tmp_path, heartbeat_interval=2, election_timeout=5), name="one")
 
     async with open_node(attrs.evolve(config, data_dir=tmp_path / "checkpointed")) as node:
         if call == "long key":

@@ -119,11 +119,13 @@ async def test_a_transaction_cannot_be_bypassed(node, random):
         partial(node.transact, lambda _: None),
         partial(in_block, node, done),
     ]
-    await done(node.queue("taken").put(b""))
-    job = await done(node.queue("taken").take())
+    taken = node.queue("taken")
+    await done(taken.put(b""))
+    job = await done(taken.take())
 
     async def in_job_block():
-        async with entered(job):
+        await outside(taken.put, b"")
+        async with entered(await outside(taken.take)):  # The refusal releases this job.
             pass
 
     calls += [job.ack, job.retry, job.fail, job.release, in_job_block]
@@ -135,7 +137,7 @@ async def test_a_transaction_cannot_be_bypassed(node, random):
 
     async def outlive(has_ended):
         await refuse_all()
-        ended.append(None)
+        ended[-1].set()
         await has_ended.wait()
         await bucket.increment("outlived")
 
@@ -145,15 +147,14 @@ async def test_a_transaction_cannot_be_bypassed(node, random):
         await refuse_all()
         if start is not None:
             start()
-            while not ended:
-                await anyio.lowlevel.checkpoint()
+            await ended[-1].wait()
             raise LookupError
 
     for run in (transact, in_block):
         await run(node, function)
         if not is_blocking(node):
             async with anyio.create_task_group() as group:
-                ended.clear()
+                ended.append(anyio.Event())
                 with suppress(LookupError):
                     await run(node, partial(function, start=partial(group.start_soon, outlive, event := anyio.Event())))
                 event.set()

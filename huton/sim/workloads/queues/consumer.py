@@ -135,7 +135,7 @@ class SimJob(Job[str]):
     """The production ``Job``, except that it waits without trio."""
 
     def __init__(self, lease: Lease, coder: Coder[str, Any], consumer: SimConsumer) -> None:
-        super().__init__(lease, coder, cast("ThreadGuard", _NoGuard()))
+        super().__init__(lease, coder, cast("ThreadGuard", _NoGuard()), None)
         self._consumer = consumer
 
     async def _wait_until_done(self) -> None:
