@@ -1,5 +1,6 @@
 """A run stores no hidden field unasked, and a refusal repeats no effect. A run of 0.8.0 finishes as it began."""
 
+import functools
 import subprocess
 import sys
 import time
@@ -55,6 +56,30 @@ def test_a_declared_result_is_refused_before_its_function_runs(tasks):
     time.sleep(3)
     assert scheduled.name in {run.task for run in tasks.runs("failed")}
     assert calls == []
+
+
+@simulated
+def test_the_outermost_declaration_of_a_result_decides(tasks):
+    declared, _ = functions(calls := [])
+
+    class Service:
+        def __call__(self) -> "Login":
+            return declared()[0]
+
+    @functools.wraps(declared, assigned=["__name__"])
+    def counted() -> int:
+        return len(declared())
+
+    start_worker(tasks)
+    for number, function in enumerate(
+        [functools.wraps(declared)(lambda: declared()), functools.cache(declared), Service()]
+    ):
+        with pytest.raises(huton.InvalidRequest, match="exact-json"):
+            tasks.task(function, name=f"task{number}").enqueue()
+        with pytest.raises(TaskFailed, match="exact-json"):
+            tasks.workflow(lambda context, it=function: context.step("it", it), name=f"flow{number}").enqueue().result()
+    assert calls == []
+    assert tasks.task(counted).enqueue().result() == 1
 
 
 @pytest.mark.parametrize("how", ["task", "step", "replaced error", "later error", "late", "transact"])

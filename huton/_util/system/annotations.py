@@ -51,6 +51,18 @@ def result_type(function: Callable[..., object]) -> Any:
     return resolve(inner, _annotations_of(inner).get("return", Any)) if is_annotated else Any
 
 
+def outermost_result_type(function: Any) -> Any:
+    """Like ``result_type``, but prefer what a wrapper declares itself, and read the ``__call__`` of an object."""
+    while isinstance(function, partial):
+        function = function.func
+    if isinstance(function, type):
+        return function
+    routine = function if inspect.isroutine(function) else type(function).__call__
+    kind = resolve(routine, _annotations_of(routine).get("return", Any))
+    is_open = kind is Any or isinstance(kind, TypeVar)
+    return outermost_result_type(function.__wrapped__) if is_open and hasattr(function, "__wrapped__") else kind
+
+
 def attribute_types(kind: type) -> dict[str, Any]:
     """Return the declared types of the attributes of the class *kind*, including inherited ones."""
     return {name: resolve(base, it) for base in reversed(kind.__mro__) for name, it in _annotations_of(base).items()}

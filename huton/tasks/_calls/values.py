@@ -12,6 +12,7 @@ from typing import Any
 import huton
 from huton._api.values.exact import HiddenField, Mode, check_type, dump_exact, dump_plain, load_accepted, warn_once
 from huton._runtime.runs.records import Exact
+from huton._util.system.annotations import outermost_result_type
 
 # Any, throughout this module: the application's values, and type expressions.
 
@@ -47,8 +48,10 @@ def refuses_hidden_field(error: Exception) -> bool:
 
 
 def check_result_type(function: object, subject: str, kind: Any, codec: str) -> None:
-    """Raise ``InvalidRequest`` if ``dump_result`` would refuse the hidden fields of a *kind*."""
-    if codec in ("json", "plain-json") and kind not in (Any, None, NoneType, int, str) and not is_decorated(function):
+    """Raise ``InvalidRequest`` if ``dump_result`` would refuse the hidden fields of the declared result."""
+    if kind is Any or is_decorated(function):
+        kind = outermost_result_type(function)
+    if codec in ("json", "plain-json") and kind not in (Any, None, NoneType, int, str):
         try:
             check_type(kind, is_plain=codec == "plain-json")
         except HiddenField as error:
