@@ -104,13 +104,24 @@ A field is *hidden* if it is one of these:
 
 - excluded, with pydantic's `exclude` or `exclude_if`;
 - private: a private attribute of a model, or an attribute of an attrs class that starts with an underscore;
-- redacted: pydantic does not read its value back from what its serializer writes. That includes a rounded number, but
-  not a time that loses only its zone or a fraction of a second.
+- redacted: it holds a string, a number or the like that is neither in what pydantic writes for the field, nor in what
+  pydantic reads back from that. That includes a rounded number, but not a sorted list, a time that loses only its zone
+  or a fraction of a second, or the fields that a subclass adds to the declared class.
+
+Pydantic's options count only inside a model or a pydantic dataclass, and in its type arguments.
 
 The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
 default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
 omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. A dict has no hidden
 fields, even if it stands for a model, and `"pickle"` stores everything.
+
+A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
+For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the
+attribute if it holds only numbers, times and words of the visible fields, and refuses the value otherwise.
+
+A task or step whose declared result has an excluded or private field is refused before its function runs, even if the
+field would keep its default, as an unused private cache does. Pass `codec="plain-json"` to omit the field. A wrapper
+that `functools.wraps` has made declares the result of its inner function, unless it keeps its own annotations.
 
 With a plain codec, a pydantic dataclass stores the default of an excluded field, and the mask of a string that a
 field's serializer replaces with only asterisks. The codec refuses its other redacted fields, and an excluded field that
@@ -123,7 +134,8 @@ remove such a member of a collection, use an exact codec.
 
 JSON loses some details of a value, such as a `ZoneInfo`, a subclass, or which fields of a model were set. Unless the
 codec is plain, huton stores them in a *patch*, [encoded as whitespace](../../internals/formats.md#patches-of-values)
-after the JSON. `huton stat` and the status page say if a value has one, and `huton stat --patch` prints it.
+after the JSON. `huton stat` and the status page say if a value has one, and `huton stat --patch` prints it. A write
+raises `InvalidRequest` if the value would not be read back equal with its patch.
 
 You can edit the JSON with any client. An edited part is read as its text says, and the other parts keep their patches.
 A change to a field's serializer counts as an edit of that field. A tool that trims whitespace or converts line endings

@@ -22,10 +22,10 @@ import msgspec
 
 from huton._api.values.classes import Classes, is_record
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
-from huton._api.values.exact import find_patch
+from huton._api.values.exact import check_read, find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
-from huton._api.values.redaction import find_redacted, may_redact, redact, refusal
+from huton._api.values.redaction import find_redacted, is_equal, may_redact, redact, refusal
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
@@ -103,7 +103,7 @@ class TypedCodec:
         if self._is_plain:
             if _MASK in data:
                 self._encode(value)  # Refuses a secret that would be lost.
-            if self._may_lose_aliases and not _is_plainly_equal(value, base) and self._encode_native(base) != data:
+            if self._may_lose_aliases and not is_equal(value, base) and self._encode_native(base) != data:
                 raise TypeError('pydantic writes an alias that it does not read: use alias=, or codec="json"')
             return data
         try:
@@ -115,24 +115,25 @@ class TypedCodec:
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = to_text(patch)
-        if self._is_json:
-            return append_patch(data, text)
-        if (patched := self._insert_patch(data, text, base)) is None and not _is_plainly_equal(value, base):
+        patched = append_patch(data, text) if self._is_json else self._insert_patch(data, text, base)
+        if patched is None and not is_equal(value, base):
             problem = 'it would not be read back equal: declare its type, or use codec="json" or "plain-msgpack"'
             Patcher(self._type).refuse_loss(patch, base, problem)
+        if patched and seals and (to_text is _exact_text or not _is_only_given(text)):
+            check_read(value, partial(self.decode_valid, patched), self._type)
         return patched or data
 
     def _screen(self, value: object) -> object:
         """Deal with the hidden fields of pydantic's dataclasses, which msgspec would write into the plain encoding."""
         if self._is_plain:
-            return redact(value, self._format)
-        if not self._is_exact and (field := find_redacted(value)):
+            return redact(value, self._type, self._format)
+        if not self._is_exact and (field := find_redacted(value, self._type)):
             raise refusal(field, self._format)
         return value
 
     def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
         patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
-        redacted = patch and find_redacted(value, in_models=True)
+        redacted = patch and find_redacted(value, self._type, in_models=True)
         if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:
             raise refusal(field, self._format)
         if patch and field and seals:
@@ -166,7 +167,7 @@ class TypedCodec:
         """Like ``encode_canonical``, but refuse a value that would not be read back equal."""
         self._check_class(value)
         base = self._decode(self._encode(self._screen(value)))
-        if not self._is_plain and not _is_plainly_equal(value, base):
+        if not self._is_plain and not is_equal(value, base):
             problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
             Patcher(self._type).refuse_loss(find_patch(value, base, Patcher(self._type)), base, problem)
         return self._encode_sorted(base)
@@ -191,8 +192,7 @@ class TypedCodec:
         patch = json.loads(text.decode())
         if b'"crc32"' in text:
             check_seals(patch, self._part(data, base), Patcher(self._type, unknown_class="base", is_editable=True))
-        # The usual patch only lists set fields, so it needs no comparison with the text.
-        is_only_given = b'"replace"' not in text and b'"prefer"' not in text
+        is_only_given = _is_only_given(text)
         if is_only_given and self._decodes_new_objects and restore_given(patch, base):
             return base
         if self._is_json and not is_only_given:
@@ -255,6 +255,11 @@ def is_checked_class(value_type: object) -> bool:
     )
 
 
+def _is_only_given(text: bytes) -> bool:
+    """Return whether a patch only lists set fields, as most do. It then changes no data, and needs no comparison."""
+    return b'"replace"' not in text and b'"prefer"' not in text
+
+
 def _quick_text(patch: Any) -> bytes:
     """A faster ``_exact_text`` for the result of ``quick_diff``. msgspec escapes fewer characters."""
     text = msgspec.json.encode(patch)
@@ -264,13 +269,6 @@ def _quick_text(patch: Any) -> bytes:
 def _exact_text(patch: Any) -> bytes:
     """Encode a patch that may hold NaN or a lone surrogate, which msgspec would lose or refuse."""
     return json.dumps(patch, separators=(",", ":"), check_circular=False).encode()
-
-
-def _is_plainly_equal(value: object, base: object) -> bool:
-    try:
-        return bool(value == base)
-    except Exception:  # An array compares its elements.
-        return False
 
 
 @contextmanager

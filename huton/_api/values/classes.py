@@ -26,7 +26,7 @@ T = TypeVar("T")
 CLASSES_MAX: Final = 1024
 """For how many classes the fields are cached. The least recently used one is dropped."""
 
-_EXTRA: Final = "__pydantic_extra__"
+EXTRA: Final = "__pydantic_extra__"
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 
 # Any, throughout this module: the application's values and classes, and type expressions.
@@ -204,7 +204,7 @@ class _ModelLayout(Layout):
         self._declared: Final[Mapping[str, Any]] = kind.model_fields
         self._private: Final[Mapping[str, Any]] = getattr(kind, "__private_attributes__", {})
         hidden = [*self._private, *(name for name, field in self._declared.items() if field.exclude)]
-        super().__init__(kind, [*self._declared, *self._private, _EXTRA], hidden)
+        super().__init__(kind, [*self._declared, *self._private, EXTRA], hidden)
         self._constants: Final = {
             name: field.default
             for name, field in self._declared.items()
@@ -219,7 +219,7 @@ class _ModelLayout(Layout):
             return {}
         texts = {name: item for name, item in text.items() if name in self._declared}
         if self.kind.model_config.get("extra") == "allow":
-            texts[_EXTRA] = {name: item for name, item in text.items() if name not in texts}
+            texts[EXTRA] = {name: item for name, item in text.items() if name not in texts}
         return texts
 
     def set_given(self, record: Any, given: Any, is_editable: bool) -> None:
@@ -239,14 +239,14 @@ class _ModelLayout(Layout):
         fields = {name: state[name] for name in self._declared if name in state}
         if self._private:
             fields.update(record.__pydantic_private__ or ())
-        fields[_EXTRA] = record.__pydantic_extra__
+        fields[EXTRA] = record.__pydantic_extra__
         return fields
 
     def given(self, record: Any) -> Any:
         return record.__pydantic_fields_set__
 
     def was_encoded(self, decoded: Any, name: str) -> bool:
-        return name == _EXTRA or name in decoded.__pydantic_fields_set__
+        return name == EXTRA or name in decoded.__pydantic_fields_set__
 
     def replace(self, record: Any, fields: Mapping[str, Any], given: Any = None) -> Any:
         record = self._assign(record.__copy__(), fields)
@@ -262,11 +262,11 @@ class _ModelLayout(Layout):
             for name, field in self._declared.items()
             if name in known or not field.is_required()
         }
-        self._require(state | {_EXTRA: None})
+        self._require(state | {EXTRA: None})
         object.__setattr__(record, "__dict__", state)
         object.__setattr__(record, "__pydantic_fields_set__", set(given or ()))
         if not record.__pydantic_root_model__:
-            object.__setattr__(record, _EXTRA, known.get(_EXTRA))
+            object.__setattr__(record, EXTRA, known.get(EXTRA))
         if self._private or not record.__pydantic_root_model__:
             object.__setattr__(
                 record, "__pydantic_private__", dict(self._private_defaults()) if self._private else None
@@ -284,7 +284,7 @@ class _ModelLayout(Layout):
 
     def _assign(self, record: Any, fields: Mapping[str, Any]) -> Any:
         for name, value in fields.items():
-            if name != _EXTRA:
+            if name != EXTRA:
                 (record.__pydantic_private__ if name in self._private else record.__dict__)[name] = value
             elif not record.__pydantic_root_model__:
                 object.__setattr__(record, name, value)

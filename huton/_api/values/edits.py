@@ -89,7 +89,8 @@ def check_seals(patch: Any, stored: Part, patcher: Patcher) -> None:
             raise Unstorable(_UNCLEAR_OWNER)
         if patch[0] == "items" and isinstance(part.base, list | tuple):  # A validator can filter or sort the items.
             texts = [_attempt(_text_of, each) for each in patcher.apply(patch, part.base)]
-            if len(texts) != len(text) or _has_moved(texts, text):
+            bases = [_attempt(_text_of, each) for each in part.base]  # The patch itself undoes a serializer's sorting.
+            if len(texts) != len(text) or (_has_moved(texts, text) and _has_moved(bases, text)):
                 raise Unstorable("a validator has removed or moved list items that have hidden fields: remove it")
         return patch
 

@@ -4,23 +4,34 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, Literal
 
-from huton._api.values.classes import CLASSES_MAX, HiddenField, Unstorable
+from huton._api.values.classes import CLASSES_MAX, HiddenField, UnknownClass, Unstorable
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
 from huton._api.values.edits import Part, seal
-from huton._api.values.patches import Patcher, quick_diff, to_scalar
+from huton._api.values.patches import Patcher, essential, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
-from huton._api.values.redaction import find_declared, find_redacted, may_redact, redact, refusal
+from huton._api.values.redaction import find_declared, find_redacted, is_equal, may_redact, redact, refusal
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
 from huton._util.system.loggers import get_logger
 
 log: Final = get_logger("huton.values")
 
-__all__ = ["HiddenField", "Mode", "check_type", "dump_exact", "dump_plain", "find_patch", "load_accepted", "warn_once"]
+__all__ = [
+    "HiddenField",
+    "Mode",
+    "check_read",
+    "check_type",
+    "dump_exact",
+    "dump_plain",
+    "find_patch",
+    "load_accepted",
+    "warn_once",
+]
 
 Mode = Literal["typed", "json", "unchecked"]
 """The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
@@ -48,15 +59,33 @@ def dump_exact(
     """
     if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
         return value, None
-    patcher = Patcher(kind, is_lenient=mode == "json", keeps_defaults=keeps_hidden)
+    is_lenient = mode == "json"
+    patcher = Patcher(kind, is_lenient=is_lenient, keeps_defaults=keeps_hidden)
     stored, mode, patch, may_hide = _dump(value, patcher, mode)
     _check_json((stored.text, [mode, patch]))
-    redacted = find_redacted(value, in_models=True) if may_hide else None
+    redacted = find_redacted(value, kind, in_models=True) if may_hide else None
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
             raise refusal(field, "json")
         patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
+    if patch is not None:
+        with suppress(*[UnknownClass] if is_lenient else []):  # Only the reader may be able to find a class.
+            if is_lenient:
+                Patcher(kind, is_lenient=True, unknown_class="refuse").apply(patch, stored.text)
+            read = partial(load_exact, stored.text, [mode, patch], kind)
+            check_read(value, read, Any if mode == "unchecked" else kind)
     return stored.text, None if mode == "typed" and patch is None else [mode, patch]
+
+
+def check_read(value: object, read: Callable[[], object], kind: Any) -> None:
+    """Raise ``Unstorable`` unless *read*, which decodes what is about to be stored, returns *value*, a *kind*."""
+    problem = 'it changes when it is restored: pass its data instead, or use codec="pickle"'
+    try:
+        restored = read()
+    except Unstorable as error:
+        raise Unstorable(f"{problem} (a read would fail: {error})") from None
+    if not is_equal(value, restored) and essential(find_patch(value, restored, Patcher(kind))) is not None:
+        raise Unstorable(problem)
 
 
 def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Part, Mode, Any, bool]:
@@ -64,14 +93,14 @@ def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Part, Mode, Any,
     kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
     if mode != "typed":
-        return Part(data, data), mode, patcher.checked_diff(value, data), True
+        return Part(data, data), mode, patcher.diff(value, data), True
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return Part(data, data), "json", patcher.checked_diff(conform(value, kind), data), True
+        return Part(data, data), "json", patcher.diff(conform(value, kind), data), True
     try:
         return Part(data, base), mode, quick_diff(value, base), may_redact(kind)
-    except Exception:  # Also if *kind* is not hashable.
+    except Exception:
         return Part(data, base), mode, find_patch(value, base, patcher), True
 
 
@@ -79,7 +108,7 @@ def dump_plain(
     value: object, kind: Any, mode: Mode = "typed", *, keeps_hidden: bool = False
 ) -> tuple[Any, list[Any] | None]:
     """Like ``dump_exact``, but make no patch, and keep only the hidden fields that cannot be redacted."""
-    data = to_json(redact(value, None if keeps_hidden else "json"))
+    data = to_json(redact(value, kind, None if keeps_hidden else "json"))
     _check_json(dumped := (data, None if mode == "typed" else [mode, None]))
     load_exact(*dumped, kind)
     return dumped
@@ -141,7 +170,7 @@ def find_patch(value: object, base: object, patcher: Patcher) -> Any:
             if patcher.diff(value, base) is None:
                 return None
         raise
-    return patcher.checked_diff(conformed, base)
+    return patcher.diff(conformed, base)
 
 
 def _check_json(parts: tuple[Any, Any]) -> None:

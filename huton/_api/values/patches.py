@@ -47,6 +47,7 @@ from huton._api.values.classes import (
     layout_of,
 )
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
+from huton._api.values.redaction import adds_text
 
 TEXT_TYPES: Final[Mapping[str, Any]] = {
     kind.__name__: kind
@@ -225,17 +226,8 @@ class Patcher:
         self._unknown_class: Final = unknown_class
         self._enclosing: Final[set[int]] = set()  # The ids of the records around the current part.
         self._is_in_hidden_field = False
-        self._names_a_class = False
 
     # ------------------------------------------------------------------ writing
-
-    def checked_diff(self, value: Any, base: Any) -> Any:
-        """Like ``diff``, but make sure that the application's classes restore what the patch holds."""
-        patch = self.diff(value, base)
-        # A lenient patch may name classes that only the reader finds.
-        if self._names_a_class and not self._is_lenient and essential(self.diff(value, self.apply(patch, base))):
-            raise Unstorable('it changes when it is restored: pass its data instead, or use codec="pickle"')
-        return patch
 
     def diff(self, value: Any, base: Any) -> Any:
         """Return the patch that turns *base* into *value*, or None if they are the same. Raises ``Unstorable``."""
@@ -393,27 +385,29 @@ class Patcher:
         fields, given = layout.fields(record) | layout.derived(record), layout.given(record)
         forms = {key: self._field(key, key in layout.visible, self._form, value) for key, value in fields.items()}
         hidden = [key for key in layout.names if key not in layout.visible and forms.get(key, _OMITTED) is not _OMITTED]
-        defaults = self._default_forms(record, layout) if hidden and not self._keeps_defaults else {}
+        visible = {key: value for key, value in layout.fields(record).items() if key in layout.visible}
+        runs_hooks = not self._is_lenient and self.classes.is_declared(layout.kind)
         for key in hidden:
-            if forms[key] == defaults.get(key, _OMITTED):
+            if self._keeps_defaults:
+                self.hidden_fields.append((layout.kind, key))
+            elif forms[key] == self._default_form(layout, visible, key, runs_hooks):
                 del forms[key]
-            else:
+            # A reader that may not run the hook needs its result. But a hook can also fetch a secret.
+            elif forms[key] != self._default_form(layout, visible, key, True) or adds_text(fields[key], visible):
                 self.hidden_fields.append((layout.kind, key))
         form = [tag, name, {key: each for key, each in forms.items() if each is not _OMITTED}]
         return form if given is None else [*form, sorted(key for key in given if forms.get(key) is not _OMITTED)]
 
-    def _default_forms(self, record: Any, layout: Layout) -> dict[str, Any]:
-        """Return the forms of the hidden fields that a reader would get from the visible fields of *record*."""
-        runs_hooks = not self._is_lenient and self.classes.is_declared(layout.kind)
-        visible = {name: value for name, value in layout.fields(record).items() if name in layout.visible}
+    def _default_form(self, layout: Layout, visible: dict[str, Any], name: str, runs_hooks: bool) -> Any:
+        """Return the form of the hidden field *name* in a record that is built from its *visible* fields."""
         try:
-            fields = layout.fields(layout.build(copy.deepcopy(visible) if runs_hooks else visible, None, runs_hooks))
-        except Exception:  # A hook needs a hidden field.
-            return {}
-        return {name: self._field(name, False, self._form, it) for name, it in fields.items() if name not in visible}
+            record = layout.build(copy.deepcopy(visible) if runs_hooks else visible, None, runs_hooks)
+            return self._field(name, False, self._form, layout.fields(record)[name])
+        except Exception:  # The field has no default, or a hook needs a hidden field.
+            return _OMITTED
 
     def _name(self, kind: type) -> str:
-        name, self._names_a_class = class_name(kind), True
+        name = class_name(kind)
         if not self._is_lenient and not is_same_class(kind, self.classes.find(name)):
             raise Unstorable(f"two classes have the name {kind.__qualname__}: rename one")
         return name

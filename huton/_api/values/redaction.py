@@ -1,7 +1,7 @@
 """Finds the fields that a value's class keeps out of its encoding, which may hold secrets.
 
-A field is *redacted* if pydantic's serializers lose some of its data. A serializer that only gives it another format,
-from which pydantic reads the same value, hides nothing. For excluded and private fields, see also ``Layout.visible``.
+A field is *redacted* if it holds a scalar that is neither in what pydantic writes for it, nor in what pydantic reads
+back. So another format or order hides nothing. For excluded and private fields, see also ``Layout.visible``.
 
 msgspec encodes a pydantic dataclass like any other, and stored values depend on that: pydantic writes bytes
 differently, for example. So for a plain codec the value changes, and its encoding stays. An excluded field becomes its
@@ -12,22 +12,33 @@ string becomes its mask if that consists of asterisks. Any other text of a seria
 from __future__ import annotations
 
 import dataclasses
+import json
 import math
 import operator
+import re
 import sys
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime  # noqa: TID251  # reads no clock
+from datetime import UTC, date, datetime, time, timedelta  # noqa: TID251  # reads no clock
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
-from typing import Any, Final, get_args
+from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
-from huton._api.values.classes import CLASSES_MAX, Classes, HiddenField, field_types, is_record, layout_of
-from huton._api.values.pydantic_models import is_model
+from huton._api.values.classes import (
+    CLASSES_MAX,
+    EXTRA,
+    Classes,
+    HiddenField,
+    field_types,
+    is_record,
+    is_same_class,
+    layout_of,
+)
+from huton._api.values.pydantic_models import dump_model, is_model
 from huton._util.system.annotations import attribute_types
 
 Field = tuple[type, str]
@@ -35,7 +46,9 @@ Field = tuple[type, str]
 
 _SCALARS: Final = frozenset([type(None), bool, int, float, str, bytes])
 _DATA_MODULES: Final = ("builtins", "collections", "datetime", "decimal", "pathlib", "types", "typing", "uuid")
+_SCALAR_MODULES: Final = (*_DATA_MODULES, "fractions", "ipaddress", "pydantic.networks", "zoneinfo")
 _ABSENT: Final = object()
+_attribute_types: Final[Any] = lru_cache(CLASSES_MAX)(attribute_types)
 
 # Any, throughout this module: the application's values and type expressions, and pydantic's core schemas.
 
@@ -45,50 +58,60 @@ def refusal(field: Field, format_name: str, *, is_plain: bool = False) -> Hidden
     name, keep = f"{field[0].__name__}.{field[1]}", f'codec="exact-{format_name}" to keep it'
     if is_plain:
         advice = f"exclude it with a constant default, make its class a BaseModel, or pass {keep}"
-        return HiddenField(f"a plain codec cannot omit or redact the field {name} of a dataclass: {advice}")
+        if is_model(field[0]):
+            advice = f"create the model with its declared type arguments, or pass {keep}"
+        return HiddenField(f"a plain codec cannot omit or redact the field {name}: {advice}")
     advice = f'pass codec="plain-{format_name}" to omit it, or {keep}'
     return HiddenField(f"the field {name} is excluded, private or redacted, and may hold a secret: {advice}")
 
 
-def redact(value: Any, format_name: str | None) -> Any:
-    """Return *value*, or a copy without the data that pydantic would exclude or mask in its dataclasses.
+def redact(value: Any, kind: Any, format_name: str | None) -> Any:
+    """Return *value*, a *kind*, or a copy without the data that pydantic would exclude or mask in its dataclasses.
 
     Raises:
         HiddenField: such data remains, and there is a *format_name* for the ``refusal``.
     """
-    if find_redacted(value) is None:
+    if find_redacted(value, kind) is None:
         return value
     value = _redact(value, False)
-    if format_name and (field := find_redacted(value)):
+    if format_name and (field := find_redacted(value, kind)):
         raise refusal(field, format_name, is_plain=True)
     return value
 
 
-def find_redacted(value: Any, *, in_models: bool = False) -> Field | None:
-    """Return a field in *value* that pydantic would redact, or would exclude although it is not hidden to msgspec."""
-    if "pydantic.dataclasses" not in sys.modules and not (in_models and "pydantic.main" in sys.modules):
+def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False) -> Field | None:
+    """Return a field in *value*, a *kind*, that pydantic would redact, or would exclude although msgspec writes it."""
+    if "pydantic.dataclasses" not in sys.modules and not (
+        "pydantic.main" in sys.modules and (in_models or may_redact(kind))
+    ):
         return None
-    parts, seen = [(value, False)], set()
-    for part, is_in_pydantic in parts:
-        if (kind := type(part)) in _SCALARS or (id(part), is_in_pydantic) in seen or isinstance(part, Enum):
+    own: Any
+    parts, seen, checks = [(value, kind, False)], set(), []
+    for part, declared, is_in_pydantic in parts:
+        if (own := type(part)) in _SCALARS or (key := (id(part), is_in_pydantic)) in seen:
             continue
-        seen.add((id(part), is_in_pydantic))
-        items: Any = ()
-        applies = is_in_pydantic
-        if (layout := layout_of(kind)) is not None:
-            if not in_models and is_model(kind):
-                continue
-            if applies := is_in_pydantic or is_model(kind) or _is_pydantic_dataclass(kind):
-                rules = _rules_of(layout.kind)
-                if name := rules.hidden_field(part) if rules else _field_with_options(layout.kind):
-                    return kind, name
-            items = [item for name, item in layout.fields(part).items() if name in layout.visible]
-        elif isinstance(part, dict):
-            items = [*part, *part.values()]
-        elif isinstance(part, list | tuple | set | frozenset | deque):
-            items = part
-        parts += [(item, applies) for item in items if type(item) not in _SCALARS]
+        seen.add(key)
+        if (layout := layout_of(own)) is None or isinstance(part, Enum):
+            parts += [(item, declared, is_in_pydantic) for item in _items(part) if type(item) not in _SCALARS]
+        elif in_models or not is_model(own):
+            if applies := is_in_pydantic or is_model(own) or _is_pydantic_dataclass(own):
+                checks += [(part, each) for each in (*_declarations(own, declared, exactly=True), own)]
+            fields = [pair for pair in layout.fields(part).items() if type(pair[1]) not in _SCALARS]
+            parts += [(it, _field_type(own, name, declared), applies) for name, it in fields if name in layout.visible]
+        elif own.__pydantic_generic_metadata__["parameters"]:  # A Page is written without the arguments of Page[X].
+            checks += [(part, each) for each in _declarations(own, declared, exactly=True)]
+    for part, declared in reversed(checks):  # The innermost field is the best one to name.
+        own, rules = type(part), _call_cached(_rules_of, declared)
+        if name := rules.hidden_field(part, in_models) if rules else _field_with_options(own):
+            return own, name
     return None
+
+
+def adds_text(value: Any, known: Any) -> bool:
+    """Return whether *value* has a word that *known* lacks. Only a string of digits counts, not a number or a time."""
+    own = [it for it in _scalars(value, Any) if not isinstance(it, int | float | Decimal | date | time | timedelta)]
+    words, known_words = (re.findall(r"[^\W_]+", " ".join(map(str, it)).lower()) for it in (own, _scalars(known, Any)))
+    return not set(words) <= set(known_words)
 
 
 def find_declared(kind: Any, *, is_plain: bool) -> Field | None:
@@ -102,10 +125,17 @@ def find_declared(kind: Any, *, is_plain: bool) -> Field | None:
     return None
 
 
-@lru_cache(CLASSES_MAX)
 def may_redact(kind: Any) -> bool:
     """Return whether a *kind* can have a hidden field in its plain encoding. An undeclared class needs a patch."""
-    return any(map(_is_pydantic_dataclass, Classes(kind).mentioned()))
+    return bool(_call_cached(_may_redact, kind))
+
+
+@lru_cache(CLASSES_MAX)
+def _may_redact(kind: Any) -> bool:
+    return any(
+        _is_pydantic_dataclass(each) or (is_model(each) and each.__pydantic_generic_metadata__["args"])
+        for each in Classes(kind).mentioned()
+    )
 
 
 def _is_pydantic_dataclass(kind: Any) -> bool:
@@ -168,8 +198,9 @@ def _redact(value: Any, is_in_pydantic: bool) -> Any:
 class _Rules:
     """The fields of the dataclass or model *kind* that pydantic may exclude, or that have a custom serializer."""
 
-    def __init__(self, kind: type) -> None:
-        self._kind: Final = kind
+    def __init__(self, kind: Any) -> None:
+        self._declared: Final = kind
+        self._kind: Final = get_origin(kind) or kind
         self._adapter: Final = sys.modules["pydantic"].TypeAdapter(kind)
         self._definitions: Final = {each["ref"]: each for each in self._adapter.core_schema.get("definitions", ())}
         schema, self._has_serializer = self._adapter.core_schema, False
@@ -181,18 +212,19 @@ class _Rules:
                 schema = self._definitions[schema["schema_ref"]] if "schema_ref" in schema else schema["schema"]
         self._has_serializer |= _is_custom(schema)
         if is_model(kind):  # ``Patcher`` finds the fields that a model always excludes.
-            fields = [
-                {**it, "name": name} for name, it in schema["fields"].items() if not it.get("serialization_exclude")
-            ]
+            named = {
+                **schema["fields"],
+                EXTRA: {"schema": [schema.get("extras_schema"), schema.get("extras_keys_schema")]},
+            }
+            fields = [{**it, "name": name} for name, it in named.items() if not it.get("serialization_exclude")]
         else:
             fields = [field for field in schema["fields"] if not field.get("init_only")]
-        self._names: Final = [field["name"] for field in fields]
         self._excludable: Final = {field["name"]: field for field in fields if _may_exclude(field)}
         # By field that may hide a part: the keys that pydantic may exclude and that its TypedDicts do not require.
         self._optional_keys: Final[dict[str, set[str]]] = {}
         for field in fields:
             parts = list(self._parts(field["schema"]))
-            if any(_may_exclude(part) or _is_custom(part) for part in parts):
+            if self._has_serializer or any(_may_exclude(part) or _is_custom(part) for part in parts):
                 self._optional_keys[field["name"]] = {
                     key
                     for part in parts
@@ -202,7 +234,7 @@ class _Rules:
                 }
 
     def _parts(self, schema: Any) -> Iterator[Any]:
-        """Yield the dicts in *schema*. Nested models and dataclasses have their own rules."""
+        """Yield the dicts in *schema*. Nested classes of pydantic have their own rules, unless they are generic."""
         parts, definitions = [schema], dict(self._definitions)
         for part in parts:
             if isinstance(part, list | tuple):
@@ -211,7 +243,9 @@ class _Rules:
                 yield part
                 if part.get("type") == "definition-ref":
                     parts.append(definitions.pop(part["schema_ref"], None))
-                elif part.get("type") not in ("model", "dataclass"):
+                elif "generic_origin" in part or not (
+                    is_model(part.get("cls")) or _is_pydantic_dataclass(part.get("cls"))
+                ):
                     parts += part.values()
 
     def always_excluded(self, is_plain: bool) -> list[str]:
@@ -219,23 +253,39 @@ class _Rules:
         names = [name for name, field in self._excludable.items() if field.get("serialization_exclude")]
         return [name for name in names if not is_plain or self._default(name) is _ABSENT]
 
-    def hidden_field(self, record: Any) -> str | None:
+    def hidden_field(self, record: Any, in_models: bool) -> str | None:
         """Return a field of *record* with data that pydantic would not write."""
-        names = []
-        for name in self._names if self._has_serializer else self._excludable | self._optional_keys:
+        for name in self._excludable:
             value = getattr(record, name, None)
-            if self._is_excluded(name, value):
-                if value is not None and not _is_same(value, self._default(name)):
-                    return name
-            elif self._has_serializer or (name in self._optional_keys and not self._is_written(record, name, value)):
-                names.append(name)
-        if not names:
-            return None
+            if self._is_excluded(name, value) and value is not None and not is_equal(value, self._default(name)):
+                return name
+        lost: dict[str, list[Any]] = {}
+        for name in self._optional_keys:
+            if not self._is_excluded(name, value := getattr(record, name, None)):
+                scalars = _scalars(value, _field_type(self._kind, name, self._declared), in_models)
+                lost[name] = list(map(_spellings, scalars))
+        for fields in self._outputs(record, lost):
+            for name in lost.keys() & fields.keys():
+                shown = {each for scalar in _scalars(fields[name], Any, in_models) for each in _spellings(scalar)}
+                lost[name] = list(filter(shown.isdisjoint, lost[name]))
+        return next((name for name, scalars in lost.items() if scalars), None)
+
+    def _outputs(self, record: Any, lost: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        """Yield what pydantic writes for fields, and what it reads back, for as long as any field has *lost* data."""
+        layout, names = layout_of(self._kind), {"by_alias": False, "by_name": True}
+        assert layout is not None
         with suppress(Exception):  # The application's serializers and validators can raise anything.
-            text = self._adapter.dump_json(record, by_alias=False, round_trip=True, warnings=False)
-            read = self._adapter.validate_json(text, by_alias=False, by_name=True)
-            return next((name for name in names if not _is_same(getattr(record, name), getattr(read, name))), None)
-        return next((name for name in names if not self._is_restored(record, name)), None)
+            if any(lost.values()):
+                text = self._adapter.dump_json(record, by_alias=False, round_trip=True, warnings=False)
+                yield layout.texts(json.loads(text))
+                if any(lost.values()):
+                    yield layout.fields(self._adapter.validate_json(text, **names))
+            return
+        for name in filter(lost.get, lost):  # One field can fail alone, for example with binary data.
+            yield (dumped := {name: self._dumped(record, name)})
+            with suppress(Exception):
+                read = self._adapter.validate_python(layout.fields(record) | dumped, **names)
+                yield {name: getattr(read, name)}
 
     def replacements(self, record: Any) -> Iterator[tuple[str, Any]]:
         """Yield the fields of *record* that may hide data, with the values to store."""
@@ -261,33 +311,25 @@ class _Rules:
                 return default
         return _ABSENT
 
-    def _is_written(self, record: Any, name: str, value: Any) -> bool:
-        return (dumped := self._dumped(record, name)) is not _ABSENT and _is_same(value, dumped)
-
-    def _is_restored(self, record: Any, name: str) -> bool:
-        """Return whether pydantic reads one field back, even if it cannot write another, such as binary data."""
-        value = getattr(record, name, None)
-        with suppress(Exception):
-            fields = {each: getattr(record, each) for each in self._names} | {name: self._dumped(record, name)}
-            return _is_same(value, getattr(self._adapter.validate_python(fields, by_alias=False, by_name=True), name))
-        return self._is_written(record, name, value)
-
     def _dumped(self, record: Any, name: str) -> Any:
         """Return the JSON types that pydantic writes for a field, or ``_ABSENT``."""
         options = {"mode": "json", "by_alias": False, "round_trip": True, "warnings": False}
         with suppress(Exception):
-            if getattr(record, "__pydantic_root_model__", False):
-                return self._adapter.dump_python(record, **options)
             return self._adapter.dump_python(record, include={name}, **options)[name]
         return _ABSENT
 
 
+def _call_cached(function: Any, kind: Any) -> Any:
+    try:
+        return function(kind)
+    except TypeError:  # A type argument is not hashable.
+        return function.__wrapped__(kind)
+
+
 @lru_cache(CLASSES_MAX)
 def _rules_of(kind: Any) -> _Rules | None:
-    if not (is_model(kind) or dataclasses.is_dataclass(kind)):
-        return None
     try:
-        return _Rules(kind)
+        return _Rules(kind) if is_model(kind) or dataclasses.is_dataclass(get_origin(kind) or kind) else None
     except Exception:  # A standard dataclass can have types that only msgspec supports.
         return None
 
@@ -304,19 +346,73 @@ def _field_with_options(kind: Any) -> str | None:
     return None
 
 
-def _is_same(value: Any, other: Any) -> bool:
-    """Return whether *other* has all the data of *value*, except for a rounding error or a time's zone and fraction."""
-    with suppress(Exception):  # An array compares its elements.
-        if value == other:
-            return True
-        if isinstance(value, datetime) and isinstance(other, datetime):
-            on_clock = value.replace(tzinfo=None) - other.replace(tzinfo=None)
-            return abs(on_clock.total_seconds()) < 1 or abs(value.timestamp() - other.timestamp()) < 1
-        if isinstance(value, float | Decimal) and math.isclose(value, other, rel_tol=1e-15):
-            return True
+def _items(value: Any) -> Any:
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    return value if isinstance(value, list | tuple | set | frozenset | deque) else ()
+
+
+def _field_type(kind: type, name: str, declared: Any) -> Any:
+    """Return the annotation of a field. That of a generic class also needs the arguments that were *declared*."""
+    own = (_attribute_types(kind) if name == EXTRA else field_types(kind)).get(name, Any)
+    return (own, declared) if getattr(kind, "__parameters__", ()) else own
+
+
+def _declarations(kind: type, declared: Any, *, exactly: bool) -> list[Any]:
+    """Return the types in *declared* that are *kind* with type arguments or, unless *exactly*, its base classes."""
+    parts, found = [declared], []
+    for part in parts:
+        inner = [*get_args(part), getattr(part, "__value__", None)]  # An alias has a value.
+        inner += part if isinstance(part, tuple) else field_types(part).values() if hasattr(part, "__total__") else ()
+        parts += [each for each in inner if not any(each is other for other in parts)]
+        if is_record(origin := get_origin(part) or part) and (
+            (part is not kind and is_same_class(kind, origin)) if exactly else issubclass(kind, origin)
+        ):
+            found.append(part if exactly else origin)
+    return found
+
+
+def _scalars(value: Any, kind: Any, in_models: bool = True) -> list[Any]:
+    """Return the storable data in *value*. Like pydantic, skip the fields that a subclass adds to *kind*."""
+    parts, seen, found = [(value, kind)], {}, []
+    for part, declared in parts:
+        if (own := type(part)) in _SCALARS:
+            found.append(part)
+        elif isinstance(part, Enum):
+            parts.append((part.value, Any))
+        elif id(part) in seen:
+            continue
+        elif (layout := layout_of(own)) is not None:
+            base = min(_declarations(own, declared, exactly=False), key=own.__mro__.index, default=own)
+            fields = layout.fields(part) if in_models or not is_model(own) else layout.texts(dump_model(part))
+            names = layout.visible & getattr(layout_of(base), "visible", layout.visible)
+            parts += [(it, _field_type(own, name, declared)) for name, it in fields.items() if name in names]
+        elif isinstance(part, dict | list | tuple | set | frozenset | deque):
+            parts += [(item, declared) for item in _items(part)]
+        elif any(each.__module__.removesuffix("._local") in _SCALAR_MODULES for each in own.__mro__[:-1]):
+            found.append(part)
+        seen[id(part)] = part
+    return [it for it in found if not (it is None or it == "" or (type(it) is float and not math.isfinite(it)))]
+
+
+def _spellings(scalar: Any) -> list[Any]:
+    """Return keys of which two scalars share one if they differ only in format, precision, or a time's zone."""
+    keys: list[Any] = [scalar if isinstance(scalar, int) else repr(scalar)]
     with suppress(Exception):
-        to_json = sys.modules["pydantic_core"].to_json
-        return bool(to_json(value, bytes_mode="base64") == to_json(other, bytes_mode="base64"))
+        if isinstance(scalar, float | Decimal):
+            keys.append(float(f"{float(scalar):.15g}"))
+        elif isinstance(scalar, datetime):
+            instants = scalar.replace(tzinfo=UTC).timestamp(), scalar.timestamp()
+            keys += [("second", whole(each)) for each in instants for whole in (math.floor, round)]
+        elif isinstance(scalar, time):
+            keys.append(scalar.strftime("%H:%M:%S"))
+        keys.append(str(sys.modules["pydantic_core"].to_jsonable_python(scalar, fallback=str)))
+    return keys
+
+
+def is_equal(value: Any, other: Any) -> bool:
+    with suppress(Exception):  # An array compares its elements.
+        return bool(value == other)
     return False
 
 
@@ -348,5 +444,5 @@ def _may_exclude(schema: Any) -> bool:
 def _is_custom(schema: Any) -> bool:
     """Return whether *schema* has a serializer that is not one of pydantic's own."""
     serializer = schema.get("serialization")
-    function = serializer.get("function") if isinstance(serializer, dict) else None
-    return callable(function) and str(getattr(function, "__module__", "")).partition(".")[0] != "pydantic"
+    module = getattr(serializer.get("function"), "__module__", "") if isinstance(serializer, dict) else "pydantic"
+    return str(module).partition(".")[0] != "pydantic"

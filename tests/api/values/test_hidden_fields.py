@@ -200,6 +200,27 @@ def test_a_hidden_field_that_need_not_be_stored_is_no_reason_to_refuse(route):
     assert through(route, "", list[Slugged], [Slugged(name="Ada"), child])[1] == [Slugged(name="Ada"), child]
 
 
+class Parcel(BaseModel):
+    """Derives a number, and fetches a secret on request."""
+
+    kg: int
+    _grams: int
+    _token: str = ""
+
+    def model_post_init(self, _context):
+        self._grams, self._token = self.kg * 1000, "" if self.kg else SECRET
+
+
+@pytest.mark.parametrize("route", ["untyped task", "event"])
+def test_a_reader_without_the_type_gets_a_derived_attribute_unless_it_adds_text(route):
+    for value in (Parcel(kg=2), Slugged(name="Ada Lovelace"), [Parcel(kg=2)]):
+        assert through(route, "", Any, value)[1] == through(route, "", type(value), value)[1] == value
+    (changed := Parcel(kg=2))._grams = 1234
+    for value in (Parcel(kg=0), changed):
+        with pytest.raises(InvalidRequest, match="may hold a secret"):
+            through(route, "", Parcel, value)
+
+
 def test_a_type_is_refused_only_for_a_field_that_can_hold_data():
     base = declare("Base")
     type("Derived", (base,), {"__annotations__": {"_secret": str}})
