@@ -219,7 +219,7 @@ class _Rules:
             fields = [{**it, "name": name} for name, it in named.items() if not it.get("serialization_exclude")]
         else:
             fields = [field for field in schema["fields"] if not field.get("init_only")]
-        self._excludable: Final = {field["name"]: field for field in fields if _may_exclude(field)}
+        self._excludable: Final[dict[str, Any]] = {field["name"]: field for field in fields if _may_exclude(field)}
         # By field that may hide a part: the keys that pydantic may exclude and that its TypedDicts do not require.
         self._optional_keys: Final[dict[str, set[str]]] = {}
         for field in fields:
