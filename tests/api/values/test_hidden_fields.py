@@ -3,7 +3,6 @@
 import dataclasses
 import json
 import threading
-from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Any, NotRequired
 
@@ -20,10 +19,9 @@ from typing_extensions import TypedDict
 from huton import InvalidRequest
 from huton._api.codecs import make_coder
 from huton._api.values.redaction import find_declared
-from huton._util.stored_patches import appended_patch
 from huton.tasks._calls.values import dump, load
+from tests.api.values.routes import NOW, ROUTES, SECRET, through
 
-SECRET = "hunter2"
 Ending = Annotated[str, PlainSerializer(lambda text: text[-2:])]
 
 
@@ -90,18 +88,6 @@ PLACES = [
     lambda _, it: (dict[str, Any], {"a": it}),
     lambda _, it: (dict[str, Any], {"a": (it,)}),
 ]
-ROUTES = ["json", "msgpack", "task", "untyped task", "event"]
-
-
-def through(route, prefix, kind, value):
-    """Return all that is stored for *value*, as text, and what a reader gets."""
-    if route in ("json", "msgpack"):
-        data = (coder := make_coder(prefix + route, kind)).encode(value)
-        return repr([data, appended_patch(data)]), coder.decode(b"key", data)
-    kind = Any if route == "untyped task" else kind
-    is_event = route == "event" and prefix != "plain-"
-    stored = dump("it", value, type(value) if is_event else kind, prefix + "json", "json" if is_event else "typed")
-    return repr(stored), load("it", stored, kind)
 
 
 @pytest.mark.parametrize("route", ROUTES)
@@ -158,7 +144,6 @@ class Struct(msgspec.Struct):
     extra: Any = None
 
 
-NOW = datetime(2030, 1, 2, 3, 4, 5, 678, tzinfo=UTC)
 ORDINARY = [
     *(kind(name="ada") for kind in HIDING),
     Struct(1, (2,)),

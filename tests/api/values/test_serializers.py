@@ -16,7 +16,7 @@ from pydantic import BaseModel, PlainSerializer, WrapSerializer
 from pydantic_core import core_schema
 
 from huton import InvalidRequest
-from tests.api.values.test_hidden_fields import NOW, ROUTES, SECRET, through
+from tests.api.values.routes import NOW, ROUTES, SECRET, through
 
 T = TypeVar("T")
 NUMBERS = itertools.count()
