@@ -38,7 +38,7 @@ CLAIM_WINDOW_NS: Final = 1_000_000_000
 WAITERS_MAX: int = 1_000
 """The maximum number of waiters per lock or semaphore. The simulator lowers it."""
 
-UNTIMED_SWEEP_INTERVAL_NS: Final = 5_000_000_000
+LEGACY_SWEEP_INTERVAL_NS: Final = 5_000_000_000
 """The interval at which the records of unused locks are deleted, before data format version 6.
 
 Deletions are due whenever the cluster's replicated clock reaches a multiple of this value.
@@ -442,7 +442,7 @@ def _sweep_at(lock: LockRecord) -> int:
 
     The time is on the cluster's replicated clock.
     """
-    return lock.swept_at or round_up(_abandoned_at(lock), UNTIMED_SWEEP_INTERVAL_NS)
+    return lock.swept_at or round_up(_abandoned_at(lock), LEGACY_SWEEP_INTERVAL_NS)
 
 
 def lock_sweep_times(reader: StateReader) -> Iterator[tuple[bytes, int]]:

@@ -26,7 +26,7 @@ from huton.core.kv.coordination.locks import (
     QUEUE_FULL,
     SWEEP_INTERVAL_NS_MAX,
     SWEEP_INTERVAL_TTLS,
-    UNTIMED_SWEEP_INTERVAL_NS,
+    LEGACY_SWEEP_INTERVAL_NS,
     WAITERS_MAX,
     AcquirePart,
     ReleasePart,
@@ -326,7 +326,7 @@ steps = st.one_of(
     st.tuples(st.sampled_from(["release", "renew"]), people, st.just(False)),
     st.tuples(
         st.just("wait"),
-        st.sampled_from([CLAIM_WINDOW_NS // 2, CLAIM_WINDOW_NS, 3 * CLAIM_WINDOW_NS, UNTIMED_SWEEP_INTERVAL_NS]),
+        st.sampled_from([CLAIM_WINDOW_NS // 2, CLAIM_WINDOW_NS, 3 * CLAIM_WINDOW_NS, LEGACY_SWEEP_INTERVAL_NS]),
         st.booleans(),
     ),
 )
@@ -379,7 +379,7 @@ def test_locks_match_the_model(done: list[tuple[str, str | int, bool]], upgraded
             continue
         assert queue(world) == model.waiting
         assert acquirable_at(get_lock(world.state, NAME), b"new") == model.acquirable_at("new")
-    world.advance_time(10 * UNTIMED_SWEEP_INTERVAL_NS)
+    world.advance_time(10 * LEGACY_SWEEP_INTERVAL_NS)
     world.sweep()
     assert world.contents() == []
 
