@@ -115,7 +115,7 @@ class AwaitedTransaction:
 
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         _refuse_options(min_revision=min_revision)
-        return await self.run(self.buffer.read, query)
+        return await self.run(self.buffer.evaluate, query)
 
     def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> Declined:
         return DECLINED

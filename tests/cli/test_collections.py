@@ -162,6 +162,14 @@ def test_bad_elements_are_refused(agent: Agent, tmp_path: Path, row: str, messag
     assert connect(agent, 9).keys() == [b"s"]
 
 
+def test_the_ids_of_a_stream_must_rise(agent: Agent, tmp_path: Path) -> None:
+    rows = [f'z,"[{{""name"":""f"",""value"":""v""}}]",stream,{id},\n' for id in ("1-10", "1-9")]
+
+    result = import_text(agent, tmp_path, HEADER + "".join(rows))
+
+    assert (result.exit_code, "line 3: expected an id above 1-10" in result.stderr) == (2, True), result.stderr
+
+
 @pytest.mark.slow
 def test_a_change_between_pages_is_reported(agent: Agent) -> None:
     client, warnings = connect(agent, 7), []

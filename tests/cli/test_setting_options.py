@@ -117,7 +117,7 @@ def test_every_source_sets_the_same_value_as_config(name: str, start: Start) -> 
         "heartbeat_interval": {"election_timeout": 9},
         "autopilot": {"expect": 3},
     }.get(name, {})
-    sample = {"cluster_id": "ab" * 16, "data_version": 11}.get(name, SAMPLES[row.kind])
+    sample = {"cluster_id": "ab" * 16, "data_version": 12}.get(name, SAMPLES[row.kind])
     Path("secret").write_text("secret")
     expected = getattr(Config(**BASE | needed | {name: sample}), name)
 

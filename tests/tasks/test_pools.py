@@ -54,8 +54,6 @@ class TestPools(PoolSuite):
 
 
 def load_application():
-    import huton.tasks.processes  # noqa: F401  # An old name in the application does not imply an old parent.
-
     from tests.tasks.pool_jobs import tasks
 
     return RegisteredTasks(tasks._connection, tasks.registered)

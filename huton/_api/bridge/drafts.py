@@ -43,7 +43,7 @@ def _run_drafts(parent: Transaction, change: Callable[[Transaction], T]) -> Step
         else:
             parent._buffer.add_writes(draft._buffer)
             return value
-        results[query] = yield from parent._buffer.evaluate(query)
+        results[query] = yield from parent._buffer.evaluate_untracked(query)
 
 
 class Draft(Transaction):

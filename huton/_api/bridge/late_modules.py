@@ -11,6 +11,7 @@ from typing import Final
 CLIENT_MODULES: Final = (
     "huton._api.memoize.decorator",
     "huton._api.typed_codec",
+    "huton._api.within",
     "huton._runtime.backend.remote.open",
     "huton._runtime.runs.admin.changes",
     "huton._api.bridge.deferred_start",

@@ -96,7 +96,7 @@ def _rows_to_records(
             raise BadRow(line, f"column {columns.ttl} is ambiguous: {advice}")
     has_elements = columns.allows_elements and "type" in names and "member" in names
     record: dict[str, str] = {}
-    bare_names = {"", *_bare_names(first)} if header else set()
+    bare_names = set(_bare_names(first)) if header else set()
     body = rows if header else chain([(line, first)], rows)
     for line, cells in body:
         if len(cells) > len(names):
@@ -117,8 +117,7 @@ def _rows_to_records(
                 advice = f"name it in the header, or quote cells that contain {rows.delimiter!r}"
                 raise BadRow(line, f"the row has a cell in a column without a name: {advice}")
             record.pop("", None)
-        # An export may have the key "key" with the value "value", but its TTL is never "ttl".
-        if _bare_name(cells[0]) in bare_names and {"", *_bare_names(cells)} == bare_names:
+        if _bare_name(cells[0]) in bare_names and _is_header(cells, bare_names, None if exported else required):
             raise BadRow(line, "the row repeats the header: remove it, or import each table on its own")
         if not exported:
             if record.get(required[0], "").startswith("# "):
@@ -130,6 +129,12 @@ def _rows_to_records(
         yield line, record
     if not exported and _TOTAL_ROW.fullmatch(record.get(required[0], "")):
         report.warn_once(line, "the last row looks like a spreadsheet's total, and is imported as data")
+
+
+def _is_header(cells: list[str], names: set[str], required: list[str] | None) -> bool:
+    """Return whether *cells* are all column *names*, or two of them with the *required* ones, which an export lacks."""
+    found = set(_bare_names(cells)) & names - {""}
+    return found == names - {""} or (required is not None and len(found) > 1 and found >= set(_bare_names(required)))
 
 
 def _bare_name(cell: str) -> str:

@@ -18,7 +18,7 @@ CACHE_KIB: Final = 32 << 10
 
 _SCHEMA: Final = """
     PRAGMA journal_mode = OFF;
-    CREATE TABLE keys (key PRIMARY KEY, line, type, ttl, list_index) WITHOUT ROWID;
+    CREATE TABLE keys (key PRIMARY KEY, line, type, ttl, list_index, stream_id) WITHOUT ROWID;
     CREATE TABLE members (key, member, line, PRIMARY KEY (key, member)) WITHOUT ROWID;
 """
 
@@ -32,12 +32,14 @@ class _Key(NamedTuple):
         line: where its first row starts.
         type: one of ``ELEMENT_TYPES``, or None for a string.
         list_index: the last index that a row of the list has given.
+        stream_id: the id in the last row of the stream.
     """
 
     line: int
     type: str | None
     ttl: float | None = None
     list_index: int | None = None
+    stream_id: bytes | None = None
 
 
 class KeyTracker:
@@ -93,10 +95,12 @@ class KeyTracker:
             new = new._replace(ttl=row.ttl)
         if row.type == "list" and row.member:
             new = new._replace(list_index=_next_index(line, row, new.list_index))
+        elif row.type == "stream":
+            new = new._replace(stream_id=_next_id(line, row, new.stream_id))
         elif row.type in ("hash", "zset") and not self._keep_last:
             self._add_member(line, row)
         if row.replace or new != old:
-            self._cursor.execute("REPLACE INTO keys VALUES (?, ?, ?, ?, ?)", (row.key, *new))
+            self._cursor.execute("REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?)", (row.key, *new))
         return row
 
     def _add_member(self, line: int, row: ElementRow) -> None:
@@ -108,13 +112,23 @@ class KeyTracker:
             raise BadRow(line, f"{reason} is also on line {first}: {_REMEDY}")
 
     def _find(self, key: bytes) -> _Key | None:
-        found = self._cursor.execute("SELECT line, type, ttl, list_index FROM keys WHERE key = ?", (key,)).fetchone()
+        found = self._cursor.execute(
+            "SELECT line, type, ttl, list_index, stream_id FROM keys WHERE key = ?", (key,)
+        ).fetchone()
         return None if found is None else _Key(*found)
 
 
 def _repeated_key(line: int, key: bytes, first: _Key) -> BadRow:
     reason = f"duplicate key {quote_bytes(key)}, which is also on line {first.line}"
     return BadRow(line, f"{reason}: choose a unique --key-column, {_REMEDY}")
+
+
+def _next_id(line: int, row: ElementRow, previous: bytes | None) -> bytes:
+    """Return the id in a stream's *row*, which must be above the *previous* one."""
+    if previous is not None and [*map(int, row.member.split(b"-"))] <= [*map(int, previous.split(b"-"))]:
+        reason = f"expected an id above {previous.decode()} for the stream {quote_bytes(row.key)}"
+        raise BadRow(line, f"{reason}, got {row.member.decode()}: sort its rows by id, as numbers")
+    return row.member
 
 
 def _next_index(line: int, row: ElementRow, previous: int | None) -> int:

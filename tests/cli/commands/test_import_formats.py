@@ -141,6 +141,7 @@ def test_unambiguous_files_import_without_a_warning(
         ("key,value\nkey,value\n", "", "repeats the header"),
         ("key,value\nValue,Key\n", "", "repeats the header"),
         ('key,value\n\ufeff"key",value\n', "", "repeats the header"),
+        ("key,value,ttl\nkey,value\n", "", "repeats the header"),
         ("a,1\nkey,value,ttl\n", "", "looks like a row"),
         ("#a,,,,\nkey,value,ttl,key_base64,value_base64\n", "", "looks like a row"),
         ("key,value,\na,1,50\n", "", "line 2: the row has a cell in a column without a name"),

@@ -31,6 +31,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 SAMPLES = Path(__file__).parent / "format-9"
 EXPECTED = json.loads((SAMPLES / "features.json").read_bytes())
+for _sample in ("killed", "stopped", "backup"):
+    # The key of this result omits the order of a dict, so it is ambiguous, and must not be served.
+    EXPECTED[_sample]["memoized"] = "computed again"
 
 YEAR_S = 365 * 86_400
 
@@ -124,7 +127,7 @@ def describe(node: huton.sync.Node, call: Client) -> dict[str, object]:
 
     @node.bucket("memo", codec="json").memoize(ttl=40 * YEAR_S, name="sales")
     def sales(region: str, options: object, year: int = 2027) -> object:
-        return f"computed again for {region}, {options} and {year}"
+        return "computed again"
 
     return found | {
         "scripts": call("SCRIPT", "EXISTS", LOADED_SCRIPT, EVALUATED_SCRIPT),

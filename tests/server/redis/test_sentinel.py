@@ -283,7 +283,7 @@ async def test_an_agent_announces_itself_before_its_first_client_depends_on_it(
 ) -> None:
     monkeypatch.setattr(discovery.Discovery, "_exchange_addresses", lambda _: None)
     async with open_servers(tmp_path, size=2) as servers:
-        await until(lambda: len(servers.node._backend.core.peers.connected_members(0)) == 1, "the connection")
+        await until(lambda: len(servers.node._backend.core.peers.connected_members()) == 1, "the connection")
         with servers.redis() as client:
             await in_thread(lambda: wait_until(lambda: client.execute_command(*ASK.split())))
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import Any, TypeVar
+
+import attrs
 
 E = TypeVar("E")
 
@@ -17,19 +19,16 @@ E = TypeVar("E")
 
 
 class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
-    """Stands for the entry *_plain*, and calls *_note_read* whenever its ``ttl`` is accessed. See ``track``."""
+    """A copy of the entry *_plain*, which calls *_note_read* whenever its ``ttl`` is accessed. See ``track``."""
 
     __slots__ = ()
     _plain: Any
     _note_read: Callable[[], object]
 
-    key, value, create_revision, mod_revision, version, type, length = (
-        property(attrgetter(f"_plain.{name}"))
-        for name in ("key", "value", "create_revision", "mod_revision", "version", "type", "length")
-    )
-
     def __new__(cls, *args: object, **kwargs: object) -> Any:
-        return cls.__bases__[1](*args, **kwargs)  # For ``attrs.evolve``.
+        """Return a plain entry, for ``attrs.evolve`` and for decoders."""
+        kind = cls.__bases__[1]
+        return kind(*args, **kwargs) if args or kwargs else object.__new__(kind)
 
     @property
     def ttl(self) -> float:
@@ -58,12 +57,21 @@ class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
 def track(entry: E, note_read: Callable[[], object]) -> E:
     """Return an instance of the class of *entry* that equals it, and calls *note_read* when its TTL is accessed."""
     kind: Any = type(entry)
-    tracked: E = object.__new__(_tracked_class(kind))
+    tracked_class, slots = _tracked_class(kind)
+    tracked: E = object.__new__(tracked_class)
+    for slot in slots:  # Encoders read the slots directly.
+        try:
+            slot.__set__(tracked, slot.__get__(entry))
+        except AttributeError:  # A collection has no value.
+            continue
     object.__setattr__(tracked, "_plain", entry)
     object.__setattr__(tracked, "_note_read", note_read)
     return tracked
 
 
 @cache
-def _tracked_class(kind: type) -> Any:
-    return type(kind.__name__, (TrackedEntry, kind), {"__slots__": ("_note_read", "_plain"), "__hash__": kind.__hash__})
+def _tracked_class(kind: Any) -> tuple[Any, list[Any]]:
+    """Return a subclass that passes for *kind* with encoders, and the descriptors of its fields."""
+    shared = {name: getattr(kind, name) for name in ("__module__", "__hash__", "__attrs_attrs__")}
+    tracked_class = type(kind.__name__, (TrackedEntry, kind), {"__slots__": ("_note_read", "_plain"), **shared})
+    return tracked_class, [getattr(kind, field.name) for field in attrs.fields(kind)]

@@ -343,16 +343,16 @@ class TransactionBuffer:
 
     def query_local(self, query: Query[R]) -> R:
         """Run ``read`` without await."""
-        return self.run(self.read(query))
+        return self.run(self.evaluate(query))
 
-    def read(self, query: Query[R]) -> Steps[R]:
-        """Like ``evaluate``, for a caller that may access the TTLs of the entries."""
-        result = yield from self.evaluate(query)
+    def evaluate(self, query: Query[R]) -> Steps[R]:
+        """Like ``evaluate_untracked``, for a caller that may access the TTLs of the entries."""
+        result = yield from self.evaluate_untracked(query)
         if self.tracks_ttls and isinstance(query, (EntriesQuery, ScanQuery)) and not isinstance(query, PageScan):
             yield from self._track_ttls(query.bucket, cast("list[KeyValue | None]", result))
         return result
 
-    def evaluate(self, query: Query[R]) -> Steps[R]:
+    def evaluate_untracked(self, query: Query[R]) -> Steps[R]:
         """Evaluate *query* as part of the transaction. The result includes the transaction's own writes.
 
         Raises:

@@ -23,10 +23,10 @@ from huton.core.kv.commands import (
 from huton.core.kv.conditions import LockHeld
 from huton.core.kv.coordination.locks import (
     CLAIM_WINDOW_NS,
+    LEGACY_SWEEP_INTERVAL_NS,
     QUEUE_FULL,
     SWEEP_INTERVAL_NS_MAX,
     SWEEP_INTERVAL_TTLS,
-    LEGACY_SWEEP_INTERVAL_NS,
     WAITERS_MAX,
     AcquirePart,
     ReleasePart,
