@@ -15,15 +15,15 @@ from huton.sim.runner import simulate
 # fmt: off
 BUGS = [
     # function, original, replacement, profile, evidence
-    ("_runtime.node.direct_reads:DirectReads.try_get", "revision < min", "revision <= min", "real-node", "required revision"),
-    ("core.kv.queries:DirectQueryState._checked", " or inf", "", "real-node", "remaining TTL"),
-    ("core.replica.watchers:Watchers.add", "since <= self", "since < self", "long-commands", "within the history"),
-    ("core.replica.applier:AppliedState.is_checkpoint_due", "size > 0", "size >= 0", "full-disks", "new entries"),
-    ("core.raft.membership:_start_confirmation", "min(", "max(", "reconfigurations", "must not wait long"),
-    ("core.replica.long_entries:LongEntries.was_delayed_since", ">= time", "> time", "long-commands", "pause the timeouts"),
-    ("core.replica.clock_record:changed_record", "offset) <= TOL", "offset) < TOL", "downtime", "misjudges a clock"),
-    ("core.bootstrap.protocol:BootstrapProtocol._handle_proposal", "is_valid and ", "", "recoveries", "must be ignored"),
-    ("core.wire.frames:FrameReader.whole_payload", "self._buffer or ", "", "brief", "a frame at the size limit"),
+    ("node.direct_reads:DirectReads.try_get", "revision < min", "revision <= min", "real-node", "required revision"),
+    ("kv.queries:DirectQueryState._checked", " or inf", "", "real-node", "remaining TTL"),
+    ("replica.watchers:Watchers.add", "since <= self", "since < self", "long-commands", "within the history"),
+    ("replica.applier:AppliedState.is_checkpoint_due", "size > 0", "size >= 0", "full-disks", "new entries"),
+    ("raft.membership:_start_confirmation", "min(", "max(", "reconfigurations", "must not wait long"),
+    ("replica.long_entries:LongEntries.was_delayed_since", ">= time", "> time", "long-commands", "pause the timeouts"),
+    ("replica.clock_record:changed_record", "offset) <= TOL", "offset) < TOL", "downtime", "misjudges a clock"),
+    ("bootstrap.protocol:BootstrapProtocol._handle_proposal", "is_valid and ", "", "recoveries", "must be ignored"),
+    ("wire.frames:FrameReader.whole_payload", "self._buffer or ", "", "brief", "a frame at the size limit"),
 ]
 # fmt: on
 
@@ -32,7 +32,8 @@ BUGS = [
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug[0].partition(":")[2])
 def test_a_short_run_catches_the_bug(bug: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
     name, original, replacement, profile, evidence = bug
-    function, scope = pkgutil.resolve_name(f"huton.{name}"), {}
+    package = "_runtime" if name.startswith("node.") else "core"
+    function, scope = pkgutil.resolve_name(f"huton.{package}.{name}"), {}
     source = textwrap.dedent(inspect.getsource(function))
     assert original in source
     exec(compile(source.replace(original, replacement), name, "exec"), scope)

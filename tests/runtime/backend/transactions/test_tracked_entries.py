@@ -13,7 +13,7 @@ from huton._runtime.backend.transactions.tracked_entries import track
 from huton.core.kv.entry import CollectionEntry
 
 ENTRIES = [
-    huton.huton.KeyValue(b"key", b"value", 1, 2, 3, 4.0),
+    huton.KeyValue(b"key", b"value", 1, 2, 3, 4.0),
     huton.Entry("key", "value", 1, 2, 3, 4.0),
     CollectionEntry(b"key", 1, 2, 3, 4.0, type="set", length=5),
 ]
