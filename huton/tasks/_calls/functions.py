@@ -33,6 +33,8 @@ _Arguments = tuple[list[Any], dict[str, Any]]
 class Parameters:
     """Converts the arguments of *function*, which is the task *name*."""
 
+    _is_result_checked = False  # A pickle of an earlier release lacks it.
+
     def __init__(
         self, function: Callable[..., Any], name: str, codec: str, is_workflow: bool, types: dict[str, Any]
     ) -> None:
@@ -42,7 +44,6 @@ class Parameters:
         self._name: Final = name
         self._codec: Final = codec
         self._types: Final = types  # The annotations that have been evaluated.
-        self._is_result_checked = False
         self._inner = signature_of(function)
         self._outer: inspect.Signature | None = None
         if is_decorated(function):
