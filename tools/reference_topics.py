@@ -115,6 +115,10 @@ default, and it omits one that holds a `SecretStr` or something that cannot be s
 omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. A dict has no hidden
 fields, even if it stands for a model, and `"pickle"` stores everything.
 
+If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
+codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking, and it never reveals a
+`SecretStr`.
+
 A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
 For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the
 attribute if it holds only numbers, times and words of the visible fields, and refuses the value otherwise.
@@ -123,9 +127,20 @@ A task or step whose declared result has an excluded or private field is refused
 field would keep its default, as an unused private cache does. Pass `codec="plain-json"` to omit the field. A wrapper
 that `functools.wraps` has made declares the result of its inner function, unless it keeps its own annotations.
 
-With a plain codec, a pydantic dataclass stores the default of an excluded field, and the mask of a string that a
-field's serializer replaces with only asterisks. The codec refuses its other redacted fields, and an excluded field that
-has neither a constant default of its type nor an empty one. A `BaseModel` has no such limits.
+In these cases only the value decides, so the run fails after its function has returned, and is not retried:
+
+- the field is redacted, uses `exclude_if`, or is a key of a `TypedDict` or a field of a standard dataclass;
+- its type allows something that is omitted: it is `Any`, it has a class such as `SecretStr` or a lock, or it has
+  neither an annotation nor a default that shows it;
+- it is private, and its class has a model validator or a post-init hook, which may derive it;
+- its class is not in the declaration, as with a subclass, `Any` or a name that cannot be resolved;
+- the codec is plain, and a model is invalid without the field.
+
+A pydantic dataclass is stored with all of its fields. With a plain codec, it stores the default of an excluded field,
+and the mask of a string that a field's serializer replaces with only asterisks. The codec refuses its other redacted
+fields. The default of an excluded field may itself be a secret, so only an exact codec accepts one that has letters or
+digits in a string, a factory whose result is not empty, or a field without a default of its type. A `BaseModel` has no
+such limits.
 
 A value that was written with hidden fields keeps them until you write it again, and every codec reads them. To find or
 remove such a member of a collection, use an exact codec.

@@ -21,11 +21,12 @@ import attrs
 import msgspec
 
 from huton._api.values.classes import Classes, is_record
+from huton._api.values.declared_types import from_json
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
-from huton._api.values.exact import check_read, find_patch
+from huton._api.values.exact import check_read, find_needed, find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
-from huton._api.values.redaction import find_redacted, is_equal, may_redact, redact, refusal
+from huton._api.values.redaction import find_redacted, is_equal, may_redact, redact, refusal, reveal_model
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
@@ -98,17 +99,18 @@ class TypedCodec:
             self._check_class(value)
         if self._is_plain or self._may_redact:
             value = self._screen(value)
-        data = self._encode_native(value)
-        base = self._decode(data)  # msgspec checks types only when it decodes.
+        data, base = self._round_trip(value, self._encode_native(value))
         if self._is_plain:
             if _MASK in data:
                 self._encode(value)  # Refuses a secret that would be lost.
             if self._may_lose_aliases and not is_equal(value, base) and self._encode_native(base) != data:
                 raise TypeError('pydantic writes an alias that it does not read: use alias=, or codec="json"')
             return data
+        if self._is_equality_exact and is_equal(value, base):
+            if "pydantic.dataclasses" in sys.modules and self._encode(base) != data:
+                self._screen(value)  # A class's own ``==`` may overlook a part of an undeclared class.
+            return data
         try:
-            if self._is_equality_exact and value == base:
-                return data
             patch, to_text = quick_diff(value, base), _quick_text
         except Exception:
             patch, to_text = self._find_patch(value, base, data, seals), _exact_text
@@ -123,6 +125,18 @@ class TypedCodec:
             check_read(value, partial(self.decode_valid, patched), self._type)
         return patched or data
 
+    def _round_trip(self, value: object, data: bytes) -> tuple[bytes, object]:
+        """Decode *data*, the encoding of *value*. An exact codec adds the hidden fields without which that fails."""
+        try:
+            return data, self._decode(data)  # msgspec checks types only when it decodes.
+        except (ValueError, msgspec.ValidationError):
+            if (field := find_needed(value, self._type, partial(from_json, kind=self._type))) is None:
+                raise
+        if not self._is_exact:
+            raise refusal(field, self._format, is_needed=True)
+        data = (msgspec.json if self._is_json else msgspec.msgpack).encode(value, enc_hook=reveal_model)
+        return data, self._decode(data)
+
     def _screen(self, value: object) -> object:
         """Deal with the hidden fields of pydantic's dataclasses, which msgspec would write into the plain encoding."""
         if self._is_plain:
@@ -133,7 +147,7 @@ class TypedCodec:
 
     def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
         patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
-        redacted = patch and find_redacted(value, self._type, in_models=True)
+        redacted = find_redacted(value, self._type, in_models=patch is not None)
         if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:
             raise refusal(field, self._format)
         if patch and field and seals:
@@ -155,8 +169,7 @@ class TypedCodec:
         """Encode without a patch."""
         self._check_class(value)
         self._screen(value)
-        self._decode(data := self._encode(value))
-        return data
+        return self._round_trip(value, self._encode(value))[0]
 
     def encode_canonical(self, value: object) -> bytes:
         """Encode without a patch, sort dicts and sets, and convert each part to its declared type, such as 1 to 1.0."""

@@ -19,7 +19,7 @@ import msgspec
 from huton._api.values.pydantic_models import is_model
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
-from huton._util.system.annotations import attribute_types
+from huton._util.system.annotations import attribute_types, lazy_type
 
 T = TypeVar("T")
 
@@ -371,8 +371,8 @@ class Classes:
     def _declared(self) -> list[type]:
         return list(filter(_is_named, self.mentioned()))
 
-    def mentioned(self, *, subclasses: bool = True) -> list[Any]:
-        """Return the types in the declaration, those of their fields, and their *subclasses*."""
+    def mentioned(self) -> list[Any]:
+        """Return the types in the declaration, those of their fields, and their subclasses."""
         found = [self._kind]
         seen: dict[int, Any] = {}
         for kind in found:
@@ -381,10 +381,10 @@ class Classes:
             seen[id(kind)] = kind
             found += [*get_args(kind), *filter(None, [get_origin(kind)])]
             if not isinstance(kind, type):  # An alias or a NewType.
-                found += [getattr(kind, name) for name in ("__value__", "__supertype__") if hasattr(kind, name)]
+                found += [lazy_type(kind, name) for name in ("__value__", "__supertype__")]
             elif (is_record(kind) or is_typeddict(kind)) and not _is_library_base(kind):
                 found += [_origin(kind), *field_types(kind).values()]
-                found += reversed(type.__subclasses__(kind)) if subclasses else ()
+                found += reversed(type.__subclasses__(kind))
         return list(seen.values())
 
 

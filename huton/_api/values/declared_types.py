@@ -15,6 +15,7 @@ from huton._api.values.classes import Unstorable, field_types, is_record, is_sam
 from huton._api.values.patches import TEXT_TYPES, at, check_container, from_text, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
 from huton._api.values.waivers import current_waiver, lenient_validator, waives_validators
+from huton._util.system.annotations import lazy_type
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
@@ -62,7 +63,7 @@ def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind
             value if any(type(each) is type(value) and each == value for each in arguments) else _convert(value, kind)
         )
     if not isinstance(origin, type):  # None, an alias or a NewType.
-        inner = NoneType if kind is None else getattr(origin, "__value__", getattr(origin, "__supertype__", Any))
+        inner = NoneType if kind is None else lazy_type(origin, "__value__", getattr(origin, "__supertype__", Any))
         return conform(value, inner)
     if is_record(origin):
         return _conform_record(value, kind, origin)

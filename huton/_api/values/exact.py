@@ -14,7 +14,16 @@ from huton._api.values.declared_types import conform, from_json, load_json, to_j
 from huton._api.values.edits import Part, seal
 from huton._api.values.patches import Patcher, essential, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
-from huton._api.values.redaction import find_declared, find_redacted, is_equal, may_redact, redact, refusal
+from huton._api.values.redaction import (
+    Field,
+    find_declared,
+    find_redacted,
+    is_equal,
+    may_redact,
+    redact,
+    refusal,
+    reveal_model,
+)
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
 from huton._util.system.loggers import get_logger
@@ -28,6 +37,7 @@ __all__ = [
     "check_type",
     "dump_exact",
     "dump_plain",
+    "find_needed",
     "find_patch",
     "load_accepted",
     "warn_once",
@@ -61,9 +71,10 @@ def dump_exact(
         return value, None
     is_lenient = mode == "json"
     patcher = Patcher(kind, is_lenient=is_lenient, keeps_defaults=keeps_hidden)
-    stored, mode, patch, may_hide = _dump(value, patcher, mode)
+    stored, mode, patch, is_copy = _dump(value, patcher, mode)
     _check_json((stored.text, [mode, patch]))
-    redacted = find_redacted(value, kind, in_models=True) if may_hide else None
+    is_clear = is_copy and (kind is Any or not may_redact(kind))  # The copy of an ``Any`` consists of JSON types.
+    redacted = None if is_clear else find_redacted(value, kind, in_models=not is_copy and patch is not None)
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
             raise refusal(field, "json")
@@ -89,19 +100,19 @@ def check_read(value: object, read: Callable[[], object], kind: Any) -> None:
 
 
 def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Part, Mode, Any, bool]:
-    """Return the JSON with its base, the mode, the patch, and whether any of them may hold a hidden field."""
+    """Return the JSON with its base, the mode, the patch, and whether the base has the value's classes and data."""
     kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
     if mode != "typed":
-        return Part(data, data), mode, patcher.diff(value, data), True
+        return Part(data, data), mode, patcher.diff(value, data), False
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return Part(data, data), "json", patcher.diff(conform(value, kind), data), True
+        return Part(data, data), "json", patcher.diff(conform(value, kind), data), False
     try:
-        return Part(data, base), mode, quick_diff(value, base), may_redact(kind)
+        return Part(data, base), mode, quick_diff(value, base), True
     except Exception:
-        return Part(data, base), mode, find_patch(value, base, patcher), True
+        return Part(data, base), mode, find_patch(value, base, patcher), False
 
 
 def dump_plain(
@@ -110,8 +121,21 @@ def dump_plain(
     """Like ``dump_exact``, but make no patch, and keep only the hidden fields that cannot be redacted."""
     data = to_json(redact(value, kind, None if keeps_hidden else "json"))
     _check_json(dumped := (data, None if mode == "typed" else [mode, None]))
-    load_exact(*dumped, kind)
+    try:
+        load_exact(*dumped, kind)
+    except Exception:
+        if not keeps_hidden and (field := find_needed(value, kind, lambda it: load_exact(it, dumped[1], kind))):
+            raise refusal(field, "json", is_needed=True) from None
+        raise
     return dumped
+
+
+def find_needed(value: object, kind: Any, read: Callable[[Any], object]) -> Field | None:
+    """Return a hidden field of *value*, whose plain encoding is invalid, if *read* accepts JSON types that have it."""
+    with suppress(Exception):
+        read(to_json(value, reveal_model))
+        return find_redacted(value, kind, in_models=True, required=True)
+    return None
 
 
 def check_type(kind: Any, *, is_plain: bool) -> None:

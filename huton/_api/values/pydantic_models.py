@@ -25,6 +25,12 @@ def is_model(kind: object) -> bool:
     return isinstance(kind, type) and base in kind.__mro__ and hasattr(kind, "model_dump")
 
 
+def is_pydantic_dataclass(kind: object) -> bool:
+    """Return whether *kind* is a dataclass of pydantic, or a subclass of one."""
+    module = sys.modules.get("pydantic.dataclasses")
+    return module is not None and isinstance(kind, type) and any(map(module.is_pydantic_dataclass, kind.__mro__))
+
+
 def dump_model(value: Any) -> object:
     """Return the model *value* as JSON types. This is msgspec's ``enc_hook``.
 

@@ -27,41 +27,50 @@ from functools import lru_cache
 from typing import Any, Final, get_args, get_origin
 
 import msgspec
+from typing_extensions import is_typeddict
 
 from huton._api.values.classes import (
     CLASSES_MAX,
     EXTRA,
-    Classes,
     HiddenField,
     field_types,
     is_record,
     is_same_class,
     layout_of,
 )
-from huton._api.values.pydantic_models import dump_model, is_model
+from huton._api.values.pydantic_models import dump_model, is_model, is_pydantic_dataclass
+from huton._api.values.type_parts import is_transparent, parts_of
 from huton._util.system.annotations import attribute_types
 
 Field = tuple[type, str]
 """A class, and the name of one of its fields."""
 
 _SCALARS: Final = frozenset([type(None), bool, int, float, str, bytes])
-_DATA_MODULES: Final = ("builtins", "collections", "datetime", "decimal", "pathlib", "types", "typing", "uuid")
-_SCALAR_MODULES: Final = (*_DATA_MODULES, "fractions", "ipaddress", "pydantic.networks", "zoneinfo")
+_DATA_MODULES: Final = (
+    *("builtins", "collections", "datetime", "decimal", "fractions", "ipaddress", "pathlib", "pydantic.networks"),
+    *("types", "typing", "uuid", "zoneinfo"),
+)
 _ABSENT: Final = object()
 _attribute_types: Final[Any] = lru_cache(CLASSES_MAX)(attribute_types)
+_is_transparent: Final[Any] = lru_cache(CLASSES_MAX)(is_transparent)
 
 # Any, throughout this module: the application's values and type expressions, and pydantic's core schemas.
 
 
-def refusal(field: Field, format_name: str, *, is_plain: bool = False) -> HiddenField:
-    """Return the error of the default or the plain codec for "json" or "msgpack", which would store *field*."""
+def refusal(field: Field, format_name: str, *, is_plain: bool = False, is_needed: bool = False) -> HiddenField:
+    """Return the error of the default or the plain codec for "json" or "msgpack", which would store *field*.
+
+    If a reader fails without the field, it *is_needed*, and a plain codec is no remedy.
+    """
     name, keep = f"{field[0].__name__}.{field[1]}", f'codec="exact-{format_name}" to keep it'
     if is_plain:
-        advice = f"exclude it with a constant default, make its class a BaseModel, or pass {keep}"
+        advice = f"exclude it with an empty default, make its class a BaseModel, or pass {keep}"
         if is_model(field[0]):
             advice = f"create the model with its declared type arguments, or pass {keep}"
         return HiddenField(f"a plain codec cannot omit or redact the field {name}: {advice}")
     advice = f'pass codec="plain-{format_name}" to omit it, or {keep}'
+    if is_needed or field[1] in _required_fields(field[0]) or field[1] in _declared_fields(field[0], True):
+        advice = f"a plain codec cannot omit it, so pass {keep}"
     return HiddenField(f"the field {name} is excluded, private or redacted, and may hold a secret: {advice}")
 
 
@@ -79,8 +88,11 @@ def redact(value: Any, kind: Any, format_name: str | None) -> Any:
     return value
 
 
-def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False) -> Field | None:
-    """Return a field in *value*, a *kind*, that pydantic would redact, or would exclude although msgspec writes it."""
+def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, required: bool = False) -> Field | None:
+    """Return a field in *value*, a *kind*, that pydantic would redact, or would exclude although msgspec writes it.
+
+    With *required*, prefer an excluded field of a model that has no default.
+    """
     if "pydantic.dataclasses" not in sys.modules and not (
         "pydantic.main" in sys.modules and (in_models or may_redact(kind))
     ):
@@ -93,8 +105,10 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False) -> Fi
         seen.add(key)
         if (layout := layout_of(own)) is None or isinstance(part, Enum):
             parts += [(item, declared, is_in_pydantic) for item in _items(part) if type(item) not in _SCALARS]
+        elif required and (names := _required_fields(own)):
+            return own, names[0]
         elif in_models or not is_model(own):
-            if applies := is_in_pydantic or is_model(own) or _is_pydantic_dataclass(own):
+            if applies := is_in_pydantic or is_model(own) or is_pydantic_dataclass(own):
                 checks += [(part, each) for each in (*_declarations(own, declared, exactly=True), own)]
             fields = [pair for pair in layout.fields(part).items() if type(pair[1]) not in _SCALARS]
             parts += [(it, _field_type(own, name, declared), applies) for name, it in fields if name in layout.visible]
@@ -102,9 +116,33 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False) -> Fi
             checks += [(part, each) for each in _declarations(own, declared, exactly=True)]
     for part, declared in reversed(checks):  # The innermost field is the best one to name.
         own, rules = type(part), _call_cached(_rules_of, declared)
-        if name := rules.hidden_field(part, in_models) if rules else _field_with_options(own):
+        if name := next(rules.hidden_fields(part, in_models), None) if rules else _field_with_options(own):
             return own, name
     return None
+
+
+def _required_fields(kind: Any) -> list[str]:
+    return [name for name, it in kind.model_fields.items() if it.exclude and it.is_required()] if is_model(kind) else []
+
+
+def reveal_model(value: Any) -> object:
+    """Like ``dump_model``, but write the hidden fields that a reader may need as they are."""
+    kind: Any = type(value)
+    if not is_model(kind):
+        return sys.modules["pydantic_core"].to_jsonable_python(value)
+    layout, rules = layout_of(kind), _rules_of(kind)
+    assert layout is not None
+    hidden = {*_required_fields(kind), *(rules.hidden_fields(value, True) if rules else ())}
+    texts: Any = dump_model(value)
+    for name, item in layout.fields(value).items():
+        if name in hidden or (name in layout.visible and find_redacted(item, in_models=True, required=True)):
+            text = json.loads(msgspec.json.encode(item, enc_hook=reveal_model))
+            texts = (
+                text
+                if name == "root" and kind.__pydantic_root_model__
+                else texts | (text if name == EXTRA else {name: text})
+            )
+    return texts
 
 
 def adds_text(value: Any, known: Any) -> bool:
@@ -119,34 +157,20 @@ def find_declared(kind: Any, *, is_plain: bool) -> Field | None:
 
     Only a value shows whether a serializer redacts it, or whether a hook derives a private attribute from other fields.
     """
-    for each in filter(is_record, Classes(kind).mentioned(subclasses=False)):
+    for each in filter(is_record, parts_of(kind, in_records=True)):
         if names := _declared_fields(each, is_plain):
             return each, names[0]
     return None
 
 
 def may_redact(kind: Any) -> bool:
-    """Return whether a *kind* can have a hidden field in its plain encoding. An undeclared class needs a patch."""
-    return bool(_call_cached(_may_redact, kind))
-
-
-@lru_cache(CLASSES_MAX)
-def _may_redact(kind: Any) -> bool:
-    return any(
-        _is_pydantic_dataclass(each) or (is_model(each) and each.__pydantic_generic_metadata__["args"])
-        for each in Classes(kind).mentioned()
-    )
-
-
-def _is_pydantic_dataclass(kind: Any) -> bool:
-    """Return whether *kind* is a dataclass of pydantic, or a subclass of one."""
-    module = sys.modules.get("pydantic.dataclasses")
-    return module is not None and isinstance(kind, type) and any(map(module.is_pydantic_dataclass, kind.__mro__))
+    """Return False only if a value needs no search, as long as it has the same classes as its decoded copy."""
+    return not _call_cached(_is_transparent, kind)
 
 
 @lru_cache(CLASSES_MAX)
 def _declared_fields(kind: Any, is_plain: bool) -> list[str]:
-    if _is_pydantic_dataclass(kind):
+    if is_pydantic_dataclass(kind):
         rules = _rules_of(kind)
         return rules.always_excluded(is_plain) if rules else []
     layout = layout_of(kind)
@@ -157,17 +181,27 @@ def _declared_fields(kind: Any, is_plain: bool) -> list[str]:
         has_hook = kind.__pydantic_decorators__.model_validators or kind.model_post_init.__name__ == "model_post_init"
     else:
         has_hook = hasattr(kind, "__attrs_post_init__")
-    types = {**attribute_types(kind), **field_types(kind)}
+    private = getattr(kind, "__private_attributes__", {})  # Without an annotation, the default shows the type.
+    types = {name: type(it.default) for name, it in private.items() if type(it.default) in _SCALARS} | {
+        **attribute_types(kind),
+        **field_types(kind),
+    }
     return [name for name in hidden if not (has_hook and name[0] == "_") and _is_data(types.get(name))]
 
 
 def _is_data(kind: Any) -> bool:
     """Return whether a patch can hold a *kind*. It omits a hidden field with a ``SecretStr`` or a lock, for example."""
-    classes = [each for each in Classes(kind).mentioned(subclasses=False) if isinstance(each, type)]
+    classes = [each for each in parts_of(kind, in_records=True) if isinstance(each, type)]
     is_known = kind is not None and any(
         each.__module__ not in ("types", "typing") for each in {*classes} - {type(None)}
     )
-    return is_known and all(it.__module__ in _DATA_MODULES or is_record(it) or issubclass(it, Enum) for it in classes)
+    return is_known and all(
+        it.__module__.removesuffix("._local") in _DATA_MODULES
+        or is_record(it)
+        or is_typeddict(it)
+        or issubclass(it, Enum)
+        for it in classes
+    )
 
 
 def _redact(value: Any, is_in_pydantic: bool) -> Any:
@@ -177,7 +211,7 @@ def _redact(value: Any, is_in_pydantic: bool) -> Any:
         return value
     if (layout := layout_of(kind)) is not None:
         fields, changes = layout.fields(value), {}
-        is_in_pydantic = is_in_pydantic or _is_pydantic_dataclass(kind)
+        is_in_pydantic = is_in_pydantic or is_pydantic_dataclass(kind)
         if is_in_pydantic and (rules := _rules_of(layout.kind)) is not None:
             changes = dict(rules.replacements(value))
         for name, item in fields.items():
@@ -244,21 +278,22 @@ class _Rules:
                 if part.get("type") == "definition-ref":
                     parts.append(definitions.pop(part["schema_ref"], None))
                 elif "generic_origin" in part or not (
-                    is_model(part.get("cls")) or _is_pydantic_dataclass(part.get("cls"))
+                    is_model(part.get("cls")) or is_pydantic_dataclass(part.get("cls"))
                 ):
                     parts += part.values()
 
     def always_excluded(self, is_plain: bool) -> list[str]:
         """Return the excluded fields. If the codec *is_plain*, return only those that it cannot replace."""
         names = [name for name, field in self._excludable.items() if field.get("serialization_exclude")]
-        return [name for name in names if not is_plain or self._default(name) is _ABSENT]
+        return [name for name in names if not is_plain or not _is_harmless(self._default(name))]
 
-    def hidden_field(self, record: Any, in_models: bool) -> str | None:
-        """Return a field of *record* with data that pydantic would not write."""
+    def hidden_fields(self, record: Any, in_models: bool) -> Iterator[str]:
+        """Yield the fields of *record* with data that pydantic would not write."""
         for name in self._excludable:
-            value = getattr(record, name, None)
-            if self._is_excluded(name, value) and value is not None and not is_equal(value, self._default(name)):
-                return name
+            if self._is_excluded(name, value := getattr(record, name, None)) and value is not None:
+                is_default = is_equal(value, self._default(name))
+                if not is_default or not (is_model(self._kind) or _is_harmless(value)):
+                    yield name
         lost: dict[str, list[Any]] = {}
         for name in self._optional_keys:
             if not self._is_excluded(name, value := getattr(record, name, None)):
@@ -268,7 +303,7 @@ class _Rules:
             for name in lost.keys() & fields.keys():
                 shown = {each for scalar in _scalars(fields[name], Any, in_models) for each in _spellings(scalar)}
                 lost[name] = list(filter(shown.isdisjoint, lost[name]))
-        return next((name for name, scalars in lost.items() if scalars), None)
+        yield from filter(lost.get, lost)
 
     def _outputs(self, record: Any, lost: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield what pydantic writes for fields, and what it reads back, for as long as any field has *lost* data."""
@@ -319,6 +354,11 @@ class _Rules:
         return _ABSENT
 
 
+def _is_harmless(default: Any) -> bool:
+    """Return whether msgspec may write the *default* of an excluded field. A text may come from the environment."""
+    return default is not _ABSENT and (isinstance(default, Enum) or not default or not adds_text(default, None))
+
+
 def _call_cached(function: Any, kind: Any) -> Any:
     try:
         return function(kind)
@@ -347,6 +387,8 @@ def _field_with_options(kind: Any) -> str | None:
 
 
 def _items(value: Any) -> Any:
+    if isinstance(value, Enum):
+        return [value.value]
     if isinstance(value, dict):
         return [*value, *value.values()]
     return value if isinstance(value, list | tuple | set | frozenset | deque) else ()
@@ -360,11 +402,8 @@ def _field_type(kind: type, name: str, declared: Any) -> Any:
 
 def _declarations(kind: type, declared: Any, *, exactly: bool) -> list[Any]:
     """Return the types in *declared* that are *kind* with type arguments or, unless *exactly*, its base classes."""
-    parts, found = [declared], []
-    for part in parts:
-        inner = [*get_args(part), getattr(part, "__value__", None)]  # An alias has a value.
-        inner += part if isinstance(part, tuple) else field_types(part).values() if hasattr(part, "__total__") else ()
-        parts += [each for each in inner if not any(each is other for other in parts)]
+    found = []
+    for part in parts_of(declared, in_records=False):
         if is_record(origin := get_origin(part) or part) and (
             (part is not kind and is_same_class(kind, origin)) if exactly else issubclass(kind, origin)
         ):
@@ -389,7 +428,7 @@ def _scalars(value: Any, kind: Any, in_models: bool = True) -> list[Any]:
             parts += [(it, _field_type(own, name, declared)) for name, it in fields.items() if name in names]
         elif isinstance(part, dict | list | tuple | set | frozenset | deque):
             parts += [(item, declared) for item in _items(part)]
-        elif any(each.__module__.removesuffix("._local") in _SCALAR_MODULES for each in own.__mro__[:-1]):
+        elif any(each.__module__.removesuffix("._local") in _DATA_MODULES for each in own.__mro__[:-1]):
             found.append(part)
         seen[id(part)] = part
     return [it for it in found if not (it is None or it == "" or (type(it) is float and not math.isfinite(it)))]

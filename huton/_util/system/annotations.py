@@ -68,6 +68,14 @@ def attribute_types(kind: type) -> dict[str, Any]:
     return {name: resolve(base, it) for base in reversed(kind.__mro__) for name, it in _annotations_of(base).items()}
 
 
+def lazy_type(kind: Any, attribute: str, default: Any = None) -> Any:
+    """Like ``getattr``, for the value of an alias or the bound of a type variable. Return ``Any`` if that fails."""
+    try:
+        return getattr(kind, attribute, default)
+    except Exception:
+        return Any
+
+
 def _annotations_of(owner: Any) -> dict[str, Any]:
     return _read(partial(inspect.get_annotations, owner), "format")
 

@@ -2,9 +2,11 @@
 
 import dataclasses
 import json
+import sys
 import threading
+from contextlib import suppress
 from decimal import Decimal
-from typing import Annotated, Any, NotRequired
+from typing import Annotated, Any, Generic, NewType, NotRequired, TypeVar
 
 import attrs
 import msgspec
@@ -14,7 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, Field, PlainSerializer, PrivateAttr
-from typing_extensions import TypedDict
+from typing_extensions import TypeAliasType, TypedDict
 
 from huton import InvalidRequest
 from huton._api.codecs import make_coder
@@ -215,6 +217,95 @@ def test_a_type_is_refused_only_for_a_field_that_can_hold_data():
         assert find_declared(kind, is_plain=True) is None
     assert find_declared(tuple[Client, Slugged, Struct, base, HIDING[2]], is_plain=False) is None
     assert find_declared(declare("Required", "pydantic", (str, Field(exclude=True))), is_plain=True)[1] == "secret"
+
+
+# ---------------------------------------------------------------------- declarations
+
+
+def holder(kind, bases=(), **options):
+    return dataclasses.make_dataclass("Holder", [("item", kind, dataclasses.field(**options))], bases=bases)
+
+
+def bounded(kind, it):
+    variable = TypeVar("variable", bound=kind)
+    return (outer := holder(variable, (Generic[variable],))), outer(it)
+
+
+DECLARATIONS = [
+    lambda kind, it: (list[kind], [it]),
+    lambda kind, it: (TypedDict("Keys", {"item": kind}), {"item": it}),
+    lambda kind, it: (list[NewType("New", kind)], [it]),
+    lambda kind, it: (list[TypeAliasType("Alias", kind)], [it]),
+    bounded,
+]
+VAGUE_DECLARATIONS = [
+    lambda _, it: (list, [it]),
+    lambda _, it: (dict[str, Any], {"a": it}),
+    lambda _, it: (outer := holder(Any), outer(it)),
+]
+
+
+@pytest.mark.slow
+@settings(max_examples=150)
+@given(st.sampled_from(VALUES), st.lists(st.sampled_from(DECLARATIONS + VAGUE_DECLARATIONS), min_size=1, max_size=3))
+def test_no_declaration_lets_a_secret_through(value, places):
+    kind = type(value)
+    for place in places:
+        kind, value = place(kind, value)
+    for route in ROUTES[:3]:
+        with pytest.raises(InvalidRequest):
+            through(route, "", kind, value)
+        with suppress(InvalidRequest):
+            assert SECRET not in through(route, "plain-", kind, value)[0]
+
+
+@pytest.mark.parametrize("route", ROUTES[:3])
+def test_a_class_that_stands_for_the_declared_one_keeps_its_secret(route):
+    named, value = dataclasses.make_dataclass("Named", [("name", str)]), HIDING[4](name="ada", secret=SECRET)
+    uncompared = holder(named, compare=False)
+    for kind, each in (list[named], [value]), (uncompared, uncompared(value)):
+        with pytest.raises(InvalidRequest, match="may hold a secret"):
+            through(route, "", kind, each)
+
+
+def test_a_type_is_refused_behind_any_declaration():
+    link = declare("Link", secret=(pydantic.HttpUrl | None, Field(None, exclude=True)))
+    bare = type("Bare", (BaseModel,), {"_token": PrivateAttr(""), "__module__": __name__})
+    for kind in (HIDING[0], link, bare):
+        for place in DECLARATIONS:
+            assert find_declared(place(kind, None)[0], is_plain=False)[0] is kind
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_an_alias_with_an_unresolved_name_stands_for_any():
+    exec("type Amounts = list[int | Missing]", names := {})
+    kind = names["Amounts"]
+    assert find_declared(kind, is_plain=False) is None
+    assert through("task", "", kind, [1])[1] == [1]
+    with pytest.raises(InvalidRequest, match="may hold a secret"):
+        through("task", "", kind, [VALUES[0]])
+
+
+@pytest.mark.parametrize("route", ROUTES[:3])
+@pytest.mark.parametrize(
+    "value",
+    [
+        declare("Needed", secret=(str, Field(exclude=True)))(name="ada", secret=SECRET),
+        declare("Checked", secret=(Ending, Field(min_length=5)))(name="ada", secret=SECRET),
+        declare("Configured", "pydantic", (str, Field(SECRET, exclude=True)))(name="ada"),
+    ],
+    ids=lambda it: type(it).__name__,
+)
+def test_only_an_exact_codec_accepts_a_field_that_cannot_be_omitted(value, route):
+    outer = declare("Outer", secret=(list[type(value)], []))
+    nested = [(outer, outer(name="team", secret=[value]))] * isinstance(value, BaseModel)
+    for kind, each in [place(type(value), value) for place in PLACES[:3]] + nested:
+        for prefix in ("", "plain-"):
+            with pytest.raises(InvalidRequest, match=r'\.secret.*codec="exact-') as raised:
+                through(route, prefix, kind, each)
+            assert SECRET not in str(raised.value)
+            assert route == "task" or "to omit it" not in str(raised.value)
+        assert through(route, "exact-", kind, each)[1] == each
 
 
 # ---------------------------------------------------------------------- the items of lists
