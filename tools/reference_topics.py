@@ -116,8 +116,9 @@ omits all hidden fields. An exact codec stores them, so they reach the disk and 
 fields, even if it stands for a model, and `"pickle"` stores everything.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
-codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking, and it never reveals a
-`SecretStr`.
+codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a
+`SecretStr`, a bucket's exact codec stores its text. A task's default and exact codecs omit it, so the model arrives
+without the attribute unless the task uses `"pickle"`.
 
 A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
 For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the

@@ -136,7 +136,10 @@ def reveal_model(value: Any) -> object:
     texts: Any = dump_model(value)
     for name, item in layout.fields(value).items():
         if name in hidden or (name in layout.visible and find_redacted(item, in_models=True, required=True)):
-            text = json.loads(msgspec.json.encode(item, enc_hook=reveal_model))
+            is_wrapped = name not in layout.visible and hasattr(item, "get_secret_value")
+            text = json.loads(
+                msgspec.json.encode(item.get_secret_value() if is_wrapped else item, enc_hook=reveal_model)
+            )
             texts = (
                 text
                 if name == "root" and kind.__pydantic_root_model__

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field, PlainSerializer, PrivateAttr
 from typing_extensions import TypeAliasType, TypedDict
 
+import huton.sync
 from huton import InvalidRequest
 from huton._api.codecs import make_coder
 from huton._api.values.redaction import find_declared
@@ -306,6 +307,17 @@ def test_only_an_exact_codec_accepts_a_field_that_cannot_be_omitted(value, route
             assert SECRET not in str(raised.value)
             assert route == "task" or "to omit it" not in str(raised.value)
         assert through(route, "exact-", kind, each)[1] == each
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("secret", [str, pydantic.SecretStr])
+def test_a_memoized_function_returns_a_model_that_needs_its_excluded_field(secret, tmp_path):
+    value, calls = declare("Account", secret=(secret, Field(exclude=True)))(name="ada", secret=SECRET), []
+    with huton.sync.open(tmp_path, shared=False) as node:
+        for codec, count in ("json", 2), ("exact-json", 3):
+            memoize = node.bucket(codec, type=type(value), codec=codec).memoize(ttl=600, name="account")
+            account = memoize(lambda: calls.append(1) or value)
+            assert (account(), account(), len(calls)) == (value, value, count)
 
 
 # ---------------------------------------------------------------------- the items of lists
