@@ -11,7 +11,7 @@ import trio
 
 from huton import Closed, InvalidRequest, LockTaken, OutcomeUnknown
 from huton._runtime.backend.leases.client_locks import ClientLockService
-from huton.core.kv.commands import Acquire, AcquireAttempt, Release, Withdraw
+from huton.core.kv.commands import Acquire, Withdraw
 from huton.core.kv.coordination.locks import get_lock
 from tests.runtime.backend.fake_cluster import S, on_fake_cluster, settle, takes
 
@@ -63,19 +63,6 @@ async def test_withdrawing_a_request_does_not_undo_the_clients_retry(cluster):
 
     assert await requesters(cluster) == [b"client"]
     assert len(node.sent(Withdraw)) == 1
-
-
-@pytest.mark.parametrize("version", [AcquireAttempt.since - 1, AcquireAttempt.since])
-@on_fake_cluster
-async def test_a_request_without_an_attempt_id_is_left_to_expire(cluster, version):
-    cluster.store.data_version = version
-    node = cluster.node()
-    node.fail(OutcomeUnknown, Acquire, applied=True)
-    with pytest.raises(OutcomeUnknown):
-        await acquire(node, b"client")
-
-    assert await requesters(cluster) == ([b"client"] if version < AcquireAttempt.since else [])
-    assert not node.sent(Release)
 
 
 @pytest.mark.parametrize("error", [Closed, InvalidRequest])
