@@ -117,8 +117,8 @@ fields, even if it stands for a model, and `"pickle"` stores everything.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
 codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a
-`SecretStr`, a bucket's exact codec stores its text. A task's default and exact codecs omit it, so the model arrives
-without the attribute unless the task uses `"pickle"`.
+`SecretStr`, a bucket's exact codec stores its text. A task's default codec refuses it, and its exact codec omits it,
+so the model arrives without the attribute. Give the field a default, or use `"pickle"`.
 
 A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
 For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the

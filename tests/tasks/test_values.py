@@ -459,6 +459,19 @@ def test_a_hidden_field_that_cannot_be_stored_is_omitted(codec):
         assert "secret" not in repr(stored)
 
 
+@pytest.mark.parametrize("codec", ["json", "plain-json"])
+def test_a_model_does_not_lose_a_required_field_unasked(codec):
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        token: pydantic.SecretStr = pydantic.Field(exclude=True)
+
+    with pytest.raises(
+        huton.InvalidRequest, match=r'Login\.token cannot be stored: give it a default, or pass codec="pickle"'
+    ):
+        dump("it", [Login(token="secret")], list[Login], codec)
+
+
 def test_a_model_without_an_annotation_runs_no_validator(monkeypatch):
     import pydantic
 

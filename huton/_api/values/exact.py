@@ -77,7 +77,7 @@ def dump_exact(
     redacted = None if is_clear else find_redacted(value, kind, in_models=not is_copy and patch is not None)
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
-            raise refusal(field, "json")
+            raise refusal(field, "json", is_lost=field in patcher.lost_fields)
         patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
     if patch is not None:
         with suppress(*[UnknownClass] if is_lenient else []):  # Only the reader may be able to find a class.
@@ -125,7 +125,9 @@ def dump_plain(
         load_exact(*dumped, kind)
     except Exception:
         if not keeps_hidden and (field := find_needed(value, kind, lambda it: load_exact(it, dumped[1], kind))):
-            raise refusal(field, "json", is_needed=True) from None
+            with suppress(Unstorable):
+                _dump(value, patcher := Patcher(kind, keeps_defaults=False), mode)
+            raise refusal(field, "json", is_needed=True, is_lost=field in patcher.lost_fields) from None
         raise
     return dumped
 

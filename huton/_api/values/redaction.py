@@ -57,12 +57,17 @@ _is_transparent: Final[Any] = lru_cache(CLASSES_MAX)(is_transparent)
 # Any, throughout this module: the application's values and type expressions, and pydantic's core schemas.
 
 
-def refusal(field: Field, format_name: str, *, is_plain: bool = False, is_needed: bool = False) -> HiddenField:
+def refusal(
+    field: Field, format_name: str, *, is_plain: bool = False, is_needed: bool = False, is_lost: bool = False
+) -> HiddenField:
     """Return the error of the default or the plain codec for "json" or "msgpack", which would store *field*.
 
-    If a reader fails without the field, it *is_needed*, and a plain codec is no remedy.
+    If a reader fails without the field, it *is_needed*, and a plain codec is no remedy. If an exact codec would omit it
+    all the same, it *is_lost*.
     """
     name, keep = f"{field[0].__name__}.{field[1]}", f'codec="exact-{format_name}" to keep it'
+    if is_lost:
+        return HiddenField(f'the excluded field {name} cannot be stored: give it a default, or pass codec="pickle"')
     if is_plain:
         advice = f"exclude it with an empty default, make its class a BaseModel, or pass {keep}"
         if is_model(field[0]):

@@ -277,9 +277,12 @@ def test_a_type_is_refused_behind_any_declaration():
             assert find_declared(place(kind, None)[0], is_plain=False)[0] is kind
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
-def test_an_alias_with_an_unresolved_name_stands_for_any():
-    exec("type Amounts = list[int | Missing]", names := {})
+@pytest.mark.parametrize(
+    "source",
+    ['Amounts = list["int | Missing"]', *["type Amounts = list[int | Missing]"] * (sys.version_info >= (3, 12))],
+)
+def test_an_alias_with_an_unresolved_name_stands_for_any(source):
+    exec(source, names := {})
     kind = names["Amounts"]
     assert find_declared(kind, is_plain=False) is None
     assert through("task", "", kind, [1])[1] == [1]
