@@ -23,7 +23,6 @@ from click.testing import CliRunner, Result
 
 import huton
 from huton.cli import main
-from huton.cli.client.http_client import NodeClient
 from huton.cli.redis_copy import values
 from huton.cli.redis_copy.copier import Copier
 from huton.cli.redis_copy.stores import BucketStore, RedisStore
@@ -217,16 +216,6 @@ def test_pending_entries_above_the_last_id_are_copied_or_named(ends: Ends) -> No
 
     assert list(ends.copy()[1]) == ["refilled"]
     assert describe_stream(ends.target, "empty") == describe_stream(ends.source, "empty")
-
-
-def test_a_dry_run_names_the_streams_that_need_an_upgrade(inward: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
-    status = NodeClient.status
-    monkeypatch.setattr(NodeClient, "status", lambda self: status(self) | {"data_version": 9})
-    send(inward.source, "XADD s 1 f v; SET k v")
-
-    totals, problems = inward.copy("--dry-run")
-
-    assert (totals["copied"], "upgrade" in problems["s"]) == (1, True)
 
 
 @pytest.mark.parametrize("options", [(), ("--dry-run",)])

@@ -131,11 +131,11 @@ async def test_bulk_write_with_several_ttls_is_atomic(tmp_path: Path) -> None:
         await run_with_client(servers, ask)
 
 
-@pytest.mark.parametrize(("data_version", "mebibytes", "fits"), [(9, 15, True), (9, 16, False), (12, 32, False)])
-def test_bulk_write_is_a_transaction_only_if_that_fits(data_version: int, mebibytes: int, fits: bool) -> None:
+@pytest.mark.parametrize(("mebibytes", "fits"), [(16, True), (32, False)])
+def test_bulk_write_is_a_transaction_only_if_that_fits(mebibytes: int, fits: bool) -> None:
     value = bytes(1 << 20)
     by_ttl = {number + 1: {b"%d" % number: value} for number in range(mebibytes)}
-    assert (bulk._as_transaction(b"b", by_ttl, data_version) is not None) == fits
+    assert (bulk._as_transaction(b"b", by_ttl) is not None) == fits
 
 
 @given(st.binary(max_size=60))
