@@ -724,7 +724,7 @@ class HttpClient(NodeClient):
         except OSError as error:
             connection.close()
             reason = explain_key_failure(self.tls, error) or error.strerror or str(error)
-            if isinstance(error, ssl.SSLEOFError | ConnectionResetError):
+            if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionResetError):
                 reason += self._hang_up_hint()
             raise NotSent(f"cannot connect to {self.address}: {reason}") from error
         return connection
