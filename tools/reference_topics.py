@@ -112,13 +112,13 @@ Pydantic's options count only inside a model or a pydantic dataclass, and in its
 
 The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
 default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
-omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. A dict has no hidden
-fields, even if it stands for a model, and `"pickle"` stores everything.
+omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So does `"pickle"`.
+A dict that stands for a declared model is encoded whole, so only an exact codec accepts one that has a hidden field.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
 codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a
-`SecretStr`, a bucket's exact codec stores its text. A task's default codec refuses it, and its exact codec omits it,
-so the model arrives without the attribute. Give the field a default, or use `"pickle"`.
+`SecretStr`, a bucket's exact codec stores its text. The JSON codecs of a task refuse it: give the field a default, or
+use `"pickle"`.
 
 A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
 For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the

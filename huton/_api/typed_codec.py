@@ -22,6 +22,7 @@ import msgspec
 
 from huton._api.values.classes import Classes, is_record
 from huton._api.values.declared_types import from_json
+from huton._api.values.dict_records import check_dicts
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
 from huton._api.values.exact import check_read, find_needed, find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
@@ -101,6 +102,7 @@ class TypedCodec:
             value = self._screen(value)
         data, base = self._round_trip(value, self._encode_native(value))
         if self._is_plain:
+            check_dicts(value, base, self._type, self._format)
             if _MASK in data:
                 self._encode(value)  # Refuses a secret that would be lost.
             if self._may_lose_aliases and not is_equal(value, base) and self._encode_native(base) != data:
@@ -146,6 +148,8 @@ class TypedCodec:
         return value
 
     def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
+        if not self._is_exact:
+            check_dicts(value, base, self._type, self._format)
         patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
         redacted = find_redacted(value, self._type, in_models=patch is not None)
         if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:

@@ -459,7 +459,7 @@ def test_a_hidden_field_that_cannot_be_stored_is_omitted(codec):
         assert "secret" not in repr(stored)
 
 
-@pytest.mark.parametrize("codec", ["json", "plain-json"])
+@pytest.mark.parametrize("codec", ["json", "plain-json", "exact-json"])
 def test_a_model_does_not_lose_a_required_field_unasked(codec):
     import pydantic
 

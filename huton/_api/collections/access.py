@@ -122,14 +122,14 @@ class AsyncAccess:
     # The steps of a pop. Some import their functions, because the simulator uses buckets without trio.
 
     async def _peek(self, pop: Pop, min_revision: int | None) -> Element:
-        """Return the element that *pop* would take, if that is certain."""
+        """Return the element that *pop* would take."""
         try:
             found = list(await self._checked_backend().query(self.target.query(pop.peek), min_revision))
         except (NoLeader, WrongType):
             if min_revision is None:
                 raise
             return []  # The local copy is missing or may be stale, so the pop decides.
-        return as_element(found[0]) if len(found) == 1 else []
+        return as_element(found[0]) if found else []
 
     async def _peek_briefly(self, pop: Pop, min_revision: int | None) -> Element:
         """Like ``_peek``, for a blocking pop, which outlasts an outage and must keep its timeout."""

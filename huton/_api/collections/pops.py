@@ -2,7 +2,8 @@
 
 A pop first decodes the element that it is about to take, from a local read. If that fails, it writes nothing. Checking
 and taking in one transaction would make all consumers and producers conflict, so the pop can still get another element,
-from a race or after a wait. If that one does not decode, the pop puts it back.
+from a race or after a wait. If that one does not decode, the pop puts it back. Any member of a set will do, so that pop
+removes exactly the member that it has decoded.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ KINDS: Final = {
     b"RPOP": _Kind((b"LRANGE", b"-1", b"-1"), (b"RPUSH",), "as_deque({key!r}).pop()"),
     b"ZPOPMIN": _Kind((b"ZRANGE", b"0", b"0"), (b"ZADD", b"NX"), "as_ranking({key!r}).pop_min()"),
     b"ZPOPMAX": _Kind((b"ZRANGE", b"-1", b"-1"), (b"ZADD", b"NX"), "as_ranking({key!r}).pop_max()"),
-    b"SPOP": _Kind((b"SRANDMEMBER", b"2"), (b"SADD",), "as_set({key!r}).discard({member})"),
+    b"SPOP": _Kind((b"SRANDMEMBER", b"1"), (b"SADD",), "as_set({key!r}).discard({member})"),
     b"HDEL": _Kind((b"HMGET",), (b"HSETNX",), "as_dict({key!r}).delete({field[0]!r})"),
 }
-"""For each command that pops: the read whose only result it would take, the write that undoes it, and the advice."""
+"""For each command that pops: the read whose result it would take, the write that undoes it, and the advice."""
 
 
 @attrs.frozen
@@ -68,17 +69,14 @@ class Pop:
         """Pop an element, and return it decoded. *wait* is the timeout of a blocking pop."""
         if wait != 0 and holding is not None:
             raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
-        seen: Element = []
-        decoded, popped, target = seen, seen, access.target
+        popped: Element = []
+        target = access.target
         try:
-            for min_revision in () if self.coder.is_raw else (0, None):  # A stale read must not cause an error.
-                seen = yield access._peek if wait == 0 else access._peek_briefly, self, min_revision
-                try:
-                    decoded = self.decode(target, seen)
-                    break
-                except InvalidRequest:
-                    if min_revision is None:
-                        raise
+            seen, decoded = yield from self._decode_next(access, wait, (0, None))
+            while seen and self.name == b"SPOP":
+                if (yield access._write, [(b"SREM", *seen)], holding)[0]:
+                    return decoded
+                seen, decoded = yield from self._decode_next(access, wait, (None,))
             if wait == 0:
                 popped = as_element((yield access._write, self.commands, holding)[0])
             else:
@@ -91,6 +89,19 @@ class Pop:
             if wait != 0:
                 yield access._pause, wait
             raise
+
+    def _decode_next(
+        self, access: Any, wait: float | None, min_revisions: tuple[int | None, ...]
+    ) -> Generator[tuple[Any, ...], Any, tuple[Element, Element]]:
+        """Return the element that the pop would take, as stored and decoded. A stale read causes no error."""
+        for min_revision in () if self.coder.is_raw else min_revisions:
+            seen = yield access._peek if wait == 0 else access._peek_briefly, self, min_revision
+            try:
+                return seen, self.decode(access.target, seen)
+            except InvalidRequest:
+                if min_revision is None:
+                    raise
+        return [], []
 
     def decode(self, target: Target, element: Element) -> Element:
         """Decode the first item of *element*, if it has one."""

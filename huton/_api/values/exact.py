@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 
 from huton._api.values.classes import CLASSES_MAX, HiddenField, UnknownClass, Unstorable
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
+from huton._api.values.dict_records import check_dicts
 from huton._api.values.edits import Part, seal
 from huton._api.values.patches import Patcher, essential, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
@@ -57,7 +58,7 @@ _to_text: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def dump_exact(
-    value: object, kind: Any, mode: Mode = "typed", *, keeps_hidden: bool = False
+    value: object, kind: Any, mode: Mode = "typed", *, keeps_hidden: bool = False, may_lose: bool = False
 ) -> tuple[Any, list[Any] | None]:
     """Return *value* as JSON types, and the mode and patch that ``load_exact`` needs with them, if any.
 
@@ -65,6 +66,7 @@ def dump_exact(
 
     Raises:
         HiddenField: a hidden field would have to be stored, and the codec is not one that *keeps_hidden* fields.
+            Unless it *may_lose* data, a required field that cannot be stored raises this error too.
         Unstorable: *value* is not a *kind*, or would not come back equal.
     """
     if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
@@ -73,11 +75,15 @@ def dump_exact(
     patcher = Patcher(kind, is_lenient=is_lenient, keeps_defaults=keeps_hidden)
     stored, mode, patch, is_copy = _dump(value, patcher, mode)
     _check_json((stored.text, [mode, patch]))
+    if not is_copy and not keeps_hidden:
+        check_dicts(value, stored.base, kind, "json")
+    if patcher.lost_fields and not may_lose:
+        raise refusal(patcher.lost_fields[0], "json", is_lost=True)
     is_clear = is_copy and (kind is Any or not may_redact(kind))  # The copy of an ``Any`` consists of JSON types.
     redacted = None if is_clear else find_redacted(value, kind, in_models=not is_copy and patch is not None)
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
-            raise refusal(field, "json", is_lost=field in patcher.lost_fields)
+            raise refusal(field, "json")
         patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
     if patch is not None:
         with suppress(*[UnknownClass] if is_lenient else []):  # Only the reader may be able to find a class.
@@ -122,13 +128,15 @@ def dump_plain(
     data = to_json(redact(value, kind, None if keeps_hidden else "json"))
     _check_json(dumped := (data, None if mode == "typed" else [mode, None]))
     try:
-        load_exact(*dumped, kind)
+        decoded = load_exact(*dumped, kind)
     except Exception:
         if not keeps_hidden and (field := find_needed(value, kind, lambda it: load_exact(it, dumped[1], kind))):
             with suppress(Unstorable):
                 _dump(value, patcher := Patcher(kind, keeps_defaults=False), mode)
             raise refusal(field, "json", is_needed=True, is_lost=field in patcher.lost_fields) from None
         raise
+    if not keeps_hidden:
+        check_dicts(value, decoded, kind, "json")
     return dumped
 
 

@@ -205,7 +205,7 @@ class Patcher:
 
     Attributes:
         hidden_fields: the classes and names of the excluded and private fields that ``diff`` has put into a patch.
-        lost_fields: those of them that have no default and cannot be stored, unless the patcher *keeps_defaults*.
+        lost_fields: the excluded fields without a default that ``diff`` has omitted, because it cannot store them.
         has_missed_item: whether ``apply`` has skipped an item that the base lacks, or a time that has changed.
     """
 
@@ -397,12 +397,9 @@ class Patcher:
             # A reader that may not run the hook needs its result. But a hook can also fetch a secret.
             elif forms[key] != self._default_form(layout, visible, key, True) or adds_text(fields[key], visible):
                 self.hidden_fields.append((layout.kind, key))
-        if is_model(kind := layout.kind) and not self._keeps_defaults and not self._is_in_hidden_field:
-            lost = [
-                (kind, key) for key, it in kind.model_fields.items() if it.is_required() and forms.get(key) is _OMITTED
-            ]
-            self.hidden_fields.extend(lost)
-            self.lost_fields.extend(lost)
+        if is_model(kind := layout.kind) and not self._is_in_hidden_field:
+            required = [key for key, it in kind.model_fields.items() if it.is_required()]
+            self.lost_fields.extend((kind, key) for key in required if forms.get(key) is _OMITTED)
         form = [tag, name, {key: each for key, each in forms.items() if each is not _OMITTED}]
         return form if given is None else [*form, sorted(key for key in given if forms.get(key) is not _OMITTED)]
 

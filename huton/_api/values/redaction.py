@@ -109,7 +109,7 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, requi
             continue
         seen.add(key)
         if (layout := layout_of(own)) is None or isinstance(part, Enum):
-            parts += [(item, declared, is_in_pydantic) for item in _items(part) if type(item) not in _SCALARS]
+            parts += [(item, declared, is_in_pydantic) for item in items_of(part) if type(item) not in _SCALARS]
         elif required and (names := _required_fields(own)):
             return own, names[0]
         elif in_models or not is_model(own):
@@ -120,7 +120,7 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, requi
         elif own.__pydantic_generic_metadata__["parameters"]:  # A Page is written without the arguments of Page[X].
             checks += [(part, each) for each in _declarations(own, declared, exactly=True)]
     for part, declared in reversed(checks):  # The innermost field is the best one to name.
-        own, rules = type(part), _call_cached(_rules_of, declared)
+        own, rules = type(part), call_cached(_rules_of, declared)
         if name := next(rules.hidden_fields(part, in_models), None) if rules else _field_with_options(own):
             return own, name
     return None
@@ -173,7 +173,15 @@ def find_declared(kind: Any, *, is_plain: bool) -> Field | None:
 
 def may_redact(kind: Any) -> bool:
     """Return False only if a value needs no search, as long as it has the same classes as its decoded copy."""
-    return not _call_cached(_is_transparent, kind)
+    return not call_cached(_is_transparent, kind)
+
+
+def has_rules(kind: Any) -> bool:
+    """Return whether pydantic may exclude or redact a field of the model or dataclass *kind*."""
+    rules = _rules_of(kind)
+    return (
+        rules is None or not rules.is_empty or (is_model(kind) and any(it.exclude for it in kind.model_fields.values()))
+    )
 
 
 @lru_cache(CLASSES_MAX)
@@ -275,6 +283,10 @@ class _Rules:
                     if _may_exclude(item) and not item.get("required", True)
                 }
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._excludable and not self._optional_keys
+
     def _parts(self, schema: Any) -> Iterator[Any]:
         """Yield the dicts in *schema*. Nested classes of pydantic have their own rules, unless they are generic."""
         parts, definitions = [schema], dict(self._definitions)
@@ -367,7 +379,8 @@ def _is_harmless(default: Any) -> bool:
     return default is not _ABSENT and (isinstance(default, Enum) or not default or not adds_text(default, None))
 
 
-def _call_cached(function: Any, kind: Any) -> Any:
+def call_cached(function: Any, kind: Any) -> Any:
+    """Call a *function* with an ``lru_cache``."""
     try:
         return function(kind)
     except TypeError:  # A type argument is not hashable.
@@ -394,7 +407,8 @@ def _field_with_options(kind: Any) -> str | None:
     return None
 
 
-def _items(value: Any) -> Any:
+def items_of(value: Any) -> Any:
+    """Return the parts of a container or an enum. Any other *value* has none."""
     if isinstance(value, Enum):
         return [value.value]
     if isinstance(value, dict):
@@ -435,7 +449,7 @@ def _scalars(value: Any, kind: Any, in_models: bool = True) -> list[Any]:
             names = layout.visible & getattr(layout_of(base), "visible", layout.visible)
             parts += [(it, _field_type(own, name, declared)) for name, it in fields.items() if name in names]
         elif isinstance(part, dict | list | tuple | set | frozenset | deque):
-            parts += [(item, declared) for item in _items(part)]
+            parts += [(item, declared) for item in items_of(part)]
         elif any(each.__module__.removesuffix("._local") in _DATA_MODULES for each in own.__mro__[:-1]):
             found.append(part)
         seen[id(part)] = part

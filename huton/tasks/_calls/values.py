@@ -27,13 +27,15 @@ def dump(
     try:
         if codec == "pickle":
             return base64.b64encode(pickle.dumps(value, protocol=5)).decode()
-        convert = dump_plain if codec == "plain-json" else dump_exact
+        is_plain = codec == "plain-json"
         try:
-            return Exact.join(*convert(value, kind, mode, keeps_hidden=codec == "exact-json"))
+            convert = dump_plain if is_plain else partial(dump_exact, keeps_hidden=codec == "exact-json")
+            return Exact.join(*convert(value, kind, mode))
         except HiddenField as error:
             if is_guarded:
                 raise
             warn_once(f"storing {subject} in full for a run of an earlier version, but new runs will fail: {error}")
+            convert = dump_plain if is_plain else partial(dump_exact, may_lose=True)
             return Exact.join(*convert(value, kind, mode, keeps_hidden=True))
     except RecursionError:
         raise huton.InvalidRequest(f"cannot store {subject}: it contains itself, or is nested too deeply") from None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -31,6 +33,40 @@ def test_a_blocking_pop_puts_back_what_arrives_and_its_loop_does_not_spin():
         assert await raw.slice() == [b"{", b"1"]
 
     run(program, loop="trio")
+
+
+def test_a_set_never_loses_sight_of_a_member_that_does_not_decode():
+    def program(node):
+        raw = node.bucket("b").as_set("set")
+        raw.update([b"{", b"[", b"1"])
+        revision, popped = node.bucket("b").set("mark", b""), []
+        for _ in range(40):
+            with suppress(huton.InvalidRequest):
+                popped.append(node.bucket("b", codec="json").as_set("set").pop())
+
+        assert popped == [1]
+        assert set(raw) == {b"{", b"["}
+        assert node.bucket("b").set("mark", b"") == revision + 2
+
+    run(program)
+
+
+def test_a_pop_takes_another_member_if_someone_has_taken_the_one_that_it_decoded():
+    def program(node):
+        raw, decoded = node.bucket("b").as_set("set"), []
+
+        def decode(data):
+            if not decoded:
+                raw.remove(data)
+            decoded.append(data)
+            return data
+
+        raw.update([b"a", b"b"])
+
+        assert node.bucket("b", codec=(bytes, decode)).as_set("set").pop() == decoded[1] != decoded[0]
+        assert not set(raw)
+
+    run(program)
 
 
 @pytest.mark.parametrize("kind", ["deque", "dict", "ranking"])

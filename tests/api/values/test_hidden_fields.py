@@ -108,6 +108,19 @@ def test_only_an_exact_codec_stores_a_secret(hiding, route):
             assert SECRET not in through(route, "plain-", kind, value)[0]
 
 
+@pytest.mark.parametrize("route", ROUTES[:3])
+@pytest.mark.parametrize("kind", [*HIDING[:3], *HIDING[4:7]], ids=lambda it: it.__name__)
+def test_a_dict_that_stands_for_a_model_keeps_its_secret(kind, route):
+    data, outer = {"name": "ada", "secret": SECRET}, holder(kind)
+    for declared, value in (kind | None, data), (outer, outer(data)), (list[outer], [{"item": data}]):
+        for prefix in "", "plain-":
+            with pytest.raises(InvalidRequest, match="pass an instance of that class"):
+                through(route, prefix, declared, value)
+    assert through(route, "exact-", list[kind], [data])[1] == [kind(**data)]
+    if issubclass(kind, BaseModel):
+        assert through(route, "plain-", list[kind], [{"name": "ada"}])[1] == [kind(name="ada")]
+
+
 def test_a_dataclass_keeps_its_secret_from_collections_and_from_msgpack_without_a_type():
     value = HIDING[4](name="ada", secret=SECRET)
     for coder in (make_coder(None, type(value)), make_coder("msgpack")):
