@@ -22,6 +22,7 @@ from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
 from huton.sim.exhaust.commands import exhaust, exhaust_mutants
+from huton.sim.fault_kinds import FAULTS
 from huton.sim.interrupts import Terminated, interruptible, terminable
 from huton.sim.mutation.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
 from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
@@ -56,7 +57,7 @@ def main() -> None:
     \b
         python -m huton.sim demo
         python -m huton.sim show --seed 42 --time 5s
-        python -m huton.sim run --seed 42
+        python -m huton.sim run --seed 42 --faults "crash partition"
         python -m huton.sim run --seed 42 --trace run.txt
         python -m huton.sim campaign --seeds 1000 --jobs 2
     """
@@ -71,6 +72,17 @@ main.add_command(diff)
 main.add_command(campaign)
 main.add_command(exhaust)
 main.add_command(exhaust_mutants)
+
+
+@main.command(epilog=EPILOG)
+def faults() -> None:
+    """List the kinds of fault, for --faults and for schedules.
+
+    In a schedule, the keys `for` and `amount` set a fault's duration and severity.
+    """
+    for name, description in FAULTS.items():
+        if name != "heal":
+            click.echo(f"{name:<14} {description}")
 
 
 @main.command(epilog=EPILOG)

@@ -49,6 +49,7 @@ class CampaignConfig:
         nodes: the number of members, or None to derive it from the seed.
         duration_ns: the length of each run, in virtual time.
         beyond_model: whether faults may do more damage than the protocol tolerates.
+        kinds: the only kinds of fault to inject, or None to derive them from the seed.
         mix: whether to ignore the other settings, and give each seed its run of the default mix (``huton.sim.mix``).
     """
 
@@ -57,6 +58,7 @@ class CampaignConfig:
     nodes: int | None = None
     duration_ns: int = 60 * SECOND
     beyond_model: bool = False
+    kinds: tuple[str, ...] | None = None
     mix: bool = False
 
     def schedule(self, seed: int) -> Schedule:
@@ -70,6 +72,7 @@ class CampaignConfig:
             nodes=self.nodes,
             duration_ns=self.duration_ns,
             beyond_model=self.beyond_model,
+            kinds=self.kinds,
         )
 
     @property
@@ -82,6 +85,8 @@ class CampaignConfig:
         """
         if self.mix:
             return (*EVENTS, *FAULTS)
+        if self.kinds is not None:
+            return self.kinds
         faults = [name for name in FAULTS if TIER_BY_FAULT.get(name, self.tier) == self.tier]
         templates = [template for name in self.profiles for template in load_profile(name).templates]
         named = {name for template in templates for name in (*template.do, *template.when, *template.until)}

@@ -184,6 +184,11 @@ class Fault:
     amount: float = 0.0
 
 
+def split_kinds(text: str) -> tuple[str, ...]:
+    """Return the names in a list such as "crash, one-way", each once."""
+    return tuple(dict.fromkeys(text.replace("-", "_").replace(",", " ").split()))
+
+
 def validate_fault(fault: Fault) -> str:
     """Return an error message if *fault* is invalid or would have no effect, otherwise ""."""
     for is_invalid, problem in VALIDATION_RULES:

@@ -115,6 +115,7 @@ class World(BaseWorld):
             *self.workloads_of(RedisClient),
             *self.workloads_of(SimRpcClient),
         ]
+        self.fault_scheduler: Final = FaultScheduler(self, self.triggers)
         self._schedule_run()
         self.script.schedule_calls(scriptable)
 
@@ -149,7 +150,7 @@ class World(BaseWorld):
             start = partial(self.restart, member)
             self.call_later(self.rng.between(0, options.election_timeout_ns, "start", member.name), start)
         self.call_at(options.heal_at_ns, self.heal)
-        FaultScheduler(self, self.triggers).schedule(self.schedule.faults)
+        self.fault_scheduler.schedule(self.schedule.faults)
 
     def run(self, events_max: int = 1 << 62) -> bool:
         """Start or resume the run. Return True at its end, or False once it has processed *events_max* events.

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from hypothesis import given
+from hypothesis import strategies as st
 
 import huton
 from huton.sim import campaign
@@ -19,7 +21,7 @@ from huton.sim.__main__ import main
 from huton.sim.cli.failures import worse_exit_code
 from huton.sim.cli.summary import FAULT_NOUNS
 from huton.sim.fault_kinds import FAULTS
-from huton.sim.faults.generator import draw_schedule
+from huton.sim.faults.generator import draw_schedule, kinds_of
 from huton.sim.mutation.mutants import mutated_package, read_mutant
 from huton.sim.options import SECOND
 from huton.sim.profile import PROFILE_NAMES
@@ -88,10 +90,10 @@ def test_run_prints_a_summary_without_internal_names() -> None:
     result = run_cli("run", "--seed", "5", *SMALL_RUN_ARGS)
     report = simulate(draw_schedule(5, nodes=3, duration_ns=3 * SECOND))
     lines = result.output.splitlines()
-    faults = result.output.partition("  faults")[2].partition("  work ")[0]
+    faults = result.output.partition("  faults")[2].partition("  skipped ")[0]
 
     assert lines[0] == "seed 5: profile swarm, 3 nodes"
-    assert re.findall(r"(?m)^  (\w+)", result.output) == ["clients", "network", "faults", "work", "checks"]
+    assert re.findall(r"(?m)^  (\w+)", result.output) == ["clients", "network", "faults", "skipped", "work", "checks"]
     assert (
         sum(map(int, re.findall(r"\d+", faults))) == sum(report.happened[kind] for kind in FAULTS if kind != "heal") > 0
     )
@@ -134,11 +136,12 @@ def test_a_saved_run_can_be_replayed(tmp_path: Path) -> None:
     """Replaying the saved schedule gives the same trace and the same verdict."""
     schedule, first, second = (tmp_path / name for name in ("5.jsonl", "first.txt", "second.txt"))
 
-    assert run_cli("run", "--seed", "5", *SMALL_RUN_ARGS, "--save", schedule, "--trace", first).exit_code == 0
+    original = run_cli("run", "--seed", "5", *SMALL_RUN_ARGS, "--save", schedule, "--trace", first)
     result = run_cli("replay", schedule, "--trace", second)
 
-    assert result.exit_code == 0
-    assert result.output.splitlines() == ["5.jsonl: ok", "1 replayed"]
+    assert original.exit_code == result.exit_code == 0
+    assert result.output.splitlines()[-2:] == ["5.jsonl: ok", "1 replayed"]
+    assert result.output.splitlines()[:3] == original.output.splitlines()[:3]
     assert first.read_text() == second.read_text()
     assert read_schedule(schedule.read_text()) == draw_schedule(5, nodes=3, duration_ns=3 * SECOND)
 
@@ -178,7 +181,70 @@ def test_a_directory_is_replayed_in_order(tmp_path: Path) -> None:
     result = run_cli("replay", tmp_path)
 
     assert result.exit_code == 0, result.output
-    assert result.output.splitlines() == ["a.jsonl: ok", "b.jsonl: ok", "2 replayed"]
+    assert re.findall(".*jsonl.*|.*replayed", result.output) == ["a.jsonl: ok", "b.jsonl: ok", "2 replayed"]
+
+
+def test_replay_names_each_fault_that_it_did_not_inject(tmp_path: Path) -> None:
+    crashes = {"early": '"at": "0s"', "good": '"at": "1500ms"', "late": '"at": "2500ms"', "after": '"at": "900s"'}
+    crashes["never"] = '"when": {"event": "became_leader", "nth": 99}'
+    lines = [
+        f'{{"id": "{id}", "do": "crash", {start}, "node": "$leader", "for": "1ms"}}\n' for id, start in crashes.items()
+    ]
+    (tmp_path / "a.jsonl").write_text(HEADER + "".join(lines))
+
+    output = run_cli("replay", tmp_path).output
+
+    assert "early: there was no leader" in output
+    assert "late: due after all faults had ended" in output
+    assert "after: the run ended first" in output
+    assert "never: the trigger did not fire" in output
+    assert "good" not in output
+
+
+# ------------------------------------------------------------------ --faults
+
+
+@given(seed=st.integers(0), profile=st.sampled_from(["swarm", "mixtures"]), data=st.data())
+def test_a_schedule_has_only_the_chosen_kinds(seed: int, profile: str, data: st.DataObject) -> None:
+    kinds = tuple(data.draw(st.lists(st.sampled_from(kinds_of(profile, "core")), unique=True, max_size=3)))
+
+    faults = draw_schedule(seed, profile=profile, kinds=kinds, duration_ns=5 * SECOND).faults
+
+    assert {fault.do for fault in faults} <= set(kinds)
+    assert faults or "crash" not in kinds
+
+
+@pytest.mark.parametrize("command", ["run --seed 1", "show --seed 1", "campaign --seeds 1 --jobs 1"])
+def test_each_command_takes_the_kinds_of_fault(command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    drawn = []
+    monkeypatch.setattr(campaign, "draw_schedule", lambda *a, **k: drawn.append(draw_schedule(*a, **k)) or drawn[-1])
+
+    result = run_cli(*command.split(), "--time", "2s", "-n", "3", "--faults", "crash, one-way")
+
+    assert result.exit_code == 0, result.output
+    assert {fault.do for fault in drawn[0].faults} == {"crash", "one_way"}
+    assert "leader-hunt" not in run_cli(command.split(maxsplit=1)[0], "--help").output
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        ("crsh", "sim faults` lists them"),
+        ("move", "needs --tier wire"),
+        ("crash --profile calm", "such as --profile swarm"),
+        ("old_copy", "such as --profile old-copies"),
+        ("crash --profile real-node", "chooses its own faults"),
+    ],
+)
+def test_a_kind_that_the_run_cannot_inject_is_refused(arguments: str, advice: str) -> None:
+    result = run_cli("run", "--seed", "1", "--faults", *arguments.split())
+
+    assert result.exit_code == 2
+    assert advice in result.output
+
+
+def test_the_kinds_are_listed() -> None:
+    assert {"crash", "partition", "fill_disk"} <= {line.split()[0] for line in run_cli("faults").output.splitlines()}
 
 
 # ------------------------------------------------------------------ campaign
@@ -272,7 +338,7 @@ def test_campaign_saves_failing_schedules(unsafe_package: Path, tmp_path: Path) 
     again = run_cli_in_copy(unsafe_package, "replay", path)
     assert again.returncode == 1
     verdict = next(line for line in done.stdout.splitlines() if line.startswith("seed 2 ")).removeprefix("seed 2 ")
-    assert again.stdout.splitlines()[0] == f"2-ack-durable.jsonl: {verdict}"
+    assert again.stdout.splitlines()[-2] == f"2-ack-durable.jsonl: {verdict}"
 
     # The next campaign replays the failure first, and later passing runs do not hide it.
     (keep / "z.jsonl").write_text(HEADER.replace("3s", "100ms"))

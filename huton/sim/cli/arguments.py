@@ -5,13 +5,18 @@ from __future__ import annotations
 import os
 import re
 import tomllib
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from huton._util.text import decode_text
+from huton.sim.fault_kinds import FAULTS, TIER_BY_FAULT, split_kinds
+from huton.sim.faults.generator import kinds_of
 from huton.sim.options import TIERS, OptionsError, coerce_int, parse_duration
+from huton.sim.profile import PROFILE_NAMES
+from huton.sim.runner import REAL_NODE_PROFILES
 
 EXIT_OK: Final = 0
 EXIT_SAFETY: Final = 1
@@ -57,6 +62,12 @@ class SeedRangeType(click.ParamType):  # type: ignore[type-arg]  # As above.
         return range(int(match[1])) if match[2] is None else range(int(match[1]), int(match[2]) + 1)
 
 
+faults_option = click.option(
+    "--faults",
+    metavar="KINDS",
+    help='Inject only these kinds of fault, such as "crash partition" or "all"; see `faults`. '
+    "[default: chosen by the seed]",
+)
 tier_option = click.option(
     "--tier",
     type=click.Choice(TIERS),
@@ -83,6 +94,25 @@ keep_option = click.option(
     help="Save the schedule of each failing run in this directory. A campaign replays these first.",
 )
 jobs_option = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default="all cores")
+
+
+def choose_kinds(text: str | None, profiles: Sequence[str], tier: str) -> tuple[str, ...] | None:
+    """Return the kinds of fault in *text*, the value of ``--faults``. Each must occur in one of the *profiles*."""
+    if text is None:
+        return None
+    if own := [name for name in profiles if name in REAL_NODE_PROFILES]:
+        raise click.UsageError(f"--faults does not work with the profile {own[0]}, which chooses its own faults")
+    available, kinds = [kind for name in profiles for kind in kinds_of(name, tier)], split_kinds(text)
+    for kind in kinds:
+        if kind == "all" or kind in available:
+            continue
+        if kind not in FAULTS or kind == "heal":
+            raise click.UsageError(f"--faults: unknown kind {kind!r}; `python -m huton.sim faults` lists them")
+        if TIER_BY_FAULT.get(kind, tier) != tier:
+            raise click.UsageError(f"--faults: {kind} needs --tier {TIER_BY_FAULT[kind]}")
+        profile = next(name for name in ("swarm", *reversed(PROFILE_NAMES)) if kind in kinds_of(name, tier))
+        raise click.UsageError(f"--faults: {kind} needs another profile, such as --profile {profile}")
+    return tuple(dict.fromkeys(available)) if "all" in kinds else kinds
 
 
 def read_campaign_file(context: click.Context, argument: click.Parameter, path: Path | None) -> None:

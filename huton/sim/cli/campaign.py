@@ -22,6 +22,8 @@ from huton.sim.cli.arguments import (
     EXIT_OK,
     SeedRangeType,
     beyond_model_option,
+    choose_kinds,
+    faults_option,
     jobs_option,
     keep_option,
     nodes_option,
@@ -52,14 +54,15 @@ FRESH_SEEDS: Final = 1
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
 )
 @click.option("--seeds", type=SeedRangeType(), required=True, help="Seeds to run: N for 0 to N-1, or A..B.")
+@faults_option
 @click.option(
     "--profile",
     "profiles",
     type=click.Choice(PROFILE_NAMES),
     multiple=True,
-    default=DEFAULT_PROFILES,
-    show_default="a mixture",
-    help="Kind of run. Repeat the option to rotate through several profiles.",
+    metavar="NAME",
+    help="Kind of run; see `profiles`. Repeat the option to rotate through several. "
+    "[default: a mixture, or swarm with --faults]",
 )
 @click.option(
     "--mix",
@@ -95,6 +98,7 @@ FRESH_SEEDS: Final = 1
 def campaign(
     *,
     seeds: range,
+    faults: str | None,
     profiles: tuple[str, ...],
     mix: bool,
     jobs: int,
@@ -112,12 +116,16 @@ def campaign(
 
     DEFINITION is a TOML file that sets some of the options below. The sim directory of a checkout has examples.
     """
+    profiles = tuple(profiles) or (DEFAULT_PROFILES if faults is None else ("swarm",))
+    kinds = choose_kinds(faults, profiles, tier)
     config = CampaignConfig(
-        profiles=tuple(profiles), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model
+        profiles=profiles, tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model, kinds=kinds
     )
     if mix:
         if config != CampaignConfig():
-            raise click.UsageError("--mix cannot be combined with --profile, --tier, --nodes, --time or --beyond-model")
+            raise click.UsageError(
+                "--mix cannot be combined with --faults, --profile, --tier, --nodes, --time or --beyond-model"
+            )
         config = CampaignConfig(mix=True)
     stats = CampaignStats(expected_events=config.expected_events)
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from itertools import count
 from pathlib import Path
 
@@ -19,9 +20,14 @@ from huton.sim.schedule import Schedule, read_schedule, write_schedule
 def load_schedule(file: Path) -> Schedule:
     """Read the schedule in *file*. Raise a usage error if the file is unreadable or invalid."""
     try:
-        return read_schedule(decode_text(file.read_bytes()))
+        schedule = read_schedule(decode_text(file.read_bytes()))
     except (ValueError, OSError) as error:  # ValueError also covers a file that is not text.
         raise click.UsageError(f"{file}: {error}") from None
+    if schedule.profile in REAL_NODE_PROFILES and schedule.faults:
+        raise click.UsageError(
+            f"{file}: a {schedule.profile} run chooses its own faults: remove {schedule.faults[0].id}"
+        )
+    return schedule
 
 
 def load_world_schedule(file: Path) -> Schedule:
@@ -63,6 +69,8 @@ def rerun_arguments(config: CampaignConfig, seed: int) -> list[str]:
         arguments += ["--tier", config.tier]
     if config.nodes is not None:
         arguments += ["--nodes", str(config.nodes)]
+    if config.kinds is not None:
+        arguments += ["--faults", ",".join(config.kinds)]
     return [*arguments, "--beyond-model"] if config.beyond_model else arguments
 
 
@@ -87,6 +95,6 @@ def save_failure(schedule: Schedule, report: RunReport, directory: Path) -> None
 
 def report_failure(config: CampaignConfig, report: RunReport, directory: Path) -> None:
     """Print the failure and the command that reproduces it, and save the failed run's schedule in *directory*."""
-    command = " ".join(rerun_arguments(config, report.seed))
+    command = shlex.join(rerun_arguments(config, report.seed))
     click.echo(f"seed {report.seed} {format_verdict(report)}\n  again: python -m huton.sim {command}")
     save_failure(config.schedule(report.seed), report, directory)

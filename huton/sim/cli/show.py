@@ -8,7 +8,15 @@ import click
 from click.core import ParameterSource
 
 from huton.sim.campaign import CampaignConfig
-from huton.sim.cli.arguments import EPILOG, beyond_model_option, nodes_option, tier_option, time_option
+from huton.sim.cli.arguments import (
+    EPILOG,
+    beyond_model_option,
+    choose_kinds,
+    faults_option,
+    nodes_option,
+    tier_option,
+    time_option,
+)
 from huton.sim.cli.failures import load_world_schedule
 from huton.sim.explain import explain_run, record_run
 from huton.sim.profile import PROFILE_NAMES
@@ -21,6 +29,7 @@ from huton.sim.viewer.failure_probability import BUDGET_S
 @click.command(epilog=EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=False)
 @click.option("--seed", type=click.IntRange(0), help="Instead of FILE, show the run that `run --seed` simulates.")
+@faults_option
 @click.option(
     "--profile",
     type=click.Choice([name for name in PROFILE_NAMES if name not in REAL_NODE_PROFILES]),
@@ -50,6 +59,7 @@ def show(
     *,
     file: Path | None,
     seed: int | None,
+    faults: str | None,
     profile: str,
     tier: str,
     nodes: int | None,
@@ -71,8 +81,9 @@ def show(
                 raise click.UsageError(f"{option.opts[-1]} does not work with FILE, which already defines the run")
         save_page(load_world_schedule(file), page or file.with_suffix(".html"), seconds=seconds)
     elif seed is not None:
+        kinds = choose_kinds(faults, [profile], tier)
         config = CampaignConfig(
-            profiles=(profile,), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model
+            profiles=(profile,), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model, kinds=kinds
         )
         save_page(config.schedule(seed), page or Path(f"seed-{seed}.html"), seconds=seconds)
     else:

@@ -18,6 +18,8 @@ from huton.sim.cli.arguments import (
     EXIT_OK,
     SimDurationType,
     beyond_model_option,
+    choose_kinds,
+    faults_option,
     keep_option,
     nodes_option,
     tier_option,
@@ -53,7 +55,15 @@ main(sys.argv[1:], prog_name="python -m huton.sim")
 
 @click.command(epilog=EPILOG)
 @click.option("--seed", type=click.IntRange(0), required=True, help="The seed to run.")
-@click.option("--profile", type=click.Choice(PROFILE_NAMES), default="swarm", show_default=True, help="Kind of run.")
+@faults_option
+@click.option(
+    "--profile",
+    type=click.Choice(PROFILE_NAMES),
+    default="swarm",
+    show_default=True,
+    metavar="NAME",
+    help="Kind of run; see `profiles`.",
+)
 @tier_option
 @nodes_option
 @time_option
@@ -70,6 +80,7 @@ main(sys.argv[1:], prog_name="python -m huton.sim")
 def run(
     *,
     seed: int,
+    faults: str | None,
     profile: str,
     tier: str,
     nodes: int | None,
@@ -82,24 +93,14 @@ def run(
     verbose: bool,
 ) -> None:
     """Run one seed, and print its faults, the work done, the checks and the verdict."""
+    kinds = choose_kinds(faults, [profile], tier)
     config = CampaignConfig(
-        profiles=(profile,), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model
+        profiles=(profile,), tier=tier, nodes=nodes, duration_ns=duration_ns, beyond_model=beyond_model, kinds=kinds
     )
     schedule = config.schedule(seed)
-    click.echo(f"seed {seed}: profile {profile}, {format_count(schedule.options.nodes, 'node')}")
     if save is not None:
         save_schedule(schedule, save)
-    if profile in REAL_NODE_PROFILES:
-        report = simulate(schedule, trace=None if trace is None else Trace(trace))
-        click.echo(f"{report.events:,} events, {report.operations:,} operations ({report.unknown} unknown)")
-    else:
-        world = World(schedule, None if trace is None else Trace(trace))
-        report = run_world(world, trace=world.trace)
-        click.echo(format_summary(world, report))
-        if verbose:
-            _print_schedule(schedule)
-            _print_counters(world, report)
-    click.echo(f"trace {report.digest}")
+    report = _run_and_summarize(schedule, trace, verbose=verbose)
     if report.failure is not None:
         save_failure(schedule, report, keep)
     click.echo(format_verdict(report))
@@ -134,7 +135,10 @@ def replay(
     trace: TextIO | None,
     save: Path | None,
 ) -> None:
-    """Replay saved schedules: files, or directories of *.jsonl files."""
+    """Replay saved schedules: files, or directories of *.jsonl files.
+
+    The summary names each fault that was not injected, and says why.
+    """
     files = [file for path in paths for file in (sorted(path.glob("*.jsonl")) if path.is_dir() else [path])]
     if not files:
         raise click.UsageError(f"no *.jsonl files in {', '.join(map(str, paths))}")
@@ -150,11 +154,35 @@ def replay(
             trace.write(f"{file.name}\n")
         if save is not None:
             save_schedule(schedule, save)
-        report = simulate(schedule, trace=None if trace is None else Trace(trace), until=until)
+        report = _run_and_summarize(schedule, trace, until=until, names_skipped=True)
         click.echo(f"{file.name}: {format_verdict(report)}")
         code = worse_exit_code(code, EXIT_CODES[report.failure])
     click.echo(f"{len(files)} replayed")
     sys.exit(code)
+
+
+def _run_and_summarize(
+    schedule: Schedule,
+    file: TextIO | None,
+    *,
+    until: int | None = None,
+    names_skipped: bool = False,
+    verbose: bool = False,
+) -> RunReport:
+    """Run *schedule*, write its trace to *file*, and print all but its verdict."""
+    trace, profile = None if file is None else Trace(file), schedule.profile and f"profile {schedule.profile}, "
+    click.echo(f"seed {schedule.seed}: {profile}{format_count(schedule.options.nodes, 'node')}")
+    if schedule.profile in REAL_NODE_PROFILES:
+        report = simulate(schedule, trace=trace)
+        click.echo(f"{report.events:,} events, {report.operations:,} operations ({report.unknown} unknown)")
+    else:
+        report = run_world(world := World(schedule, trace), trace=trace, until=until)
+        click.echo(format_summary(world, report, names_skipped=names_skipped))
+        if verbose:
+            _print_schedule(schedule)
+            _print_counters(world, report)
+    click.echo(f"trace {report.digest}")
+    return report
 
 
 def _print_schedule(schedule: Schedule) -> None:

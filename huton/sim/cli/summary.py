@@ -56,14 +56,15 @@ EVENT_NOUNS: Final = {
 GENERAL_GUARANTEES: Final = ("Raft safety", "durability", "exactly-once writes", "identical replicas")
 
 
-def format_summary(world: World, report: RunReport) -> str:
-    """Describe the run of *world*, which ended with *report*."""
+def format_summary(world: World, report: RunReport, *, names_skipped: bool = False) -> str:
+    """Describe the run of *world*, which ended with *report*. It counts or *names_skipped* faults."""
     options = world.options
     workloads = [workload for workload in WORKLOADS if workload.count(options)]
     sections = {
         "clients": [format_count(workload.count(options), workload.label) for workload in workloads],
         "network": [*_network_conditions(world)],
         "faults": _format_counts(FAULT_NOUNS, report.happened),
+        **({"skipped": skipped} if (skipped := _format_skipped(world, names_skipped)) else {}),
         "work": [
             f"{report.simulated_ns / SECOND:.1f}s simulated",
             format_count(len(world.checks.run_state.commands), "committed write"),
@@ -76,6 +77,17 @@ def format_summary(world: World, report: RunReport) -> str:
         ],
     }
     return "\n".join(_format_section(name, items) for name, items in sections.items())
+
+
+def _format_skipped(world: World, has_names: bool) -> list[str]:
+    """Return the scheduled faults that had no effect, grouped by the reason."""
+    groups: dict[str, list[str]] = {}
+    for fault in world.schedule.faults:
+        reason = world.fault_scheduler.skipped.get(fault.id)
+        if reason and not (fault.do == "revert" and world.event_counts["revert"]):  # It takes effect at its end.
+            groups.setdefault(reason, []).append(fault.id)
+    lists = {reason: ids if has_names else [format_count(len(ids), "fault")] for reason, ids in groups.items()}
+    return [item for reason, items in lists.items() for item in (*items[:-1], f"{items[-1]}: {reason}")]
 
 
 def _format_section(name: str, items: list[str]) -> str:

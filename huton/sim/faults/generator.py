@@ -67,6 +67,7 @@ def draw_schedule(
     nodes: int | None = None,
     duration_ns: int = 60 * SECOND,
     beyond_model: bool = False,
+    kinds: tuple[str, ...] | None = None,
 ) -> Schedule:
     """Generate the schedule for *seed* and *profile*.
 
@@ -75,11 +76,12 @@ def draw_schedule(
         nodes: the number of members, or None to derive it from the seed.
         duration_ns: the length of the run, in virtual time.
         beyond_model: see ``Options``.
+        kinds: use all of the profile's faults of these kinds, and no others. By default, the seed chooses.
 
     Raises:
         ValueError: the profile does not exist.
     """
-    loaded_profile = load_profile(profile)
+    loaded_profile = load_profile(profile) if kinds is None else _with_kinds(load_profile(profile), kinds)
     rng = KeyedRandom(seed)
     fixed_options = {"tier": tier, "duration": format_duration(duration_ns), "beyond_model": beyond_model}
     wanted = {
@@ -108,12 +110,27 @@ def draw_schedule(
         for number, (template, event) in enumerate(
             _rotate_selection(seed, _fault_event_pairs(profile, tier), loaded_profile.aims), start=1
         )
+        if kinds is None or template.do[0] in kinds
     ]
     faults = (*draw_faults(rng, loaded_profile, options), *targeted, *draw_permanent_faults(rng, options))
     if any(fault.do == "fill_disk" for fault in faults):
         # A member with a full disk compacts its whole log, so a follower may need a snapshot, which is not relayed.
         options = attrs.evolve(options, apart=())
     return Schedule(seed=seed, options=options, faults=faults, profile=profile)
+
+
+def kinds_of(profile: str, tier: str) -> tuple[str, ...]:
+    """Return the kinds of fault that *profile* can inject in *tier*."""
+    return tuple(dict.fromkeys([template.do[0] for template, _ in _fault_event_pairs(profile, tier)]))
+
+
+def _with_kinds(profile: Profile, kinds: tuple[str, ...]) -> Profile:
+    """Return *profile* with only the faults of these *kinds*, which every run uses. No member stays faulty."""
+    templates = [
+        attrs.evolve(template, do=tuple([do for do in template.do if do in kinds]), profile=profile.name, chance=1.0)
+        for template in profile.templates
+    ]
+    return attrs.evolve(profile, core=0.0, templates=tuple(templates))
 
 
 # ------------------------------------------------------------------ forced combinations

@@ -17,7 +17,11 @@ if TYPE_CHECKING:
 
 
 class FaultScheduler:
-    """Starts the scheduled faults of one simulation run."""
+    """Starts the scheduled faults of one simulation run.
+
+    Attributes:
+        skipped: for the id of each fault that has not taken effect yet, the reason.
+    """
 
     def __init__(self, world: BaseWorld, triggers: Triggers) -> None:
         self._world = world
@@ -25,10 +29,12 @@ class FaultScheduler:
         # The number of times each fault has started, by id.
         self._start_counts: dict[str, int] = {}
         self._stopped = False
+        self.skipped: dict[str, str] = {}
 
     def schedule(self, faults: Iterable[Fault]) -> None:
         """Schedule each fault at its time, or arm its trigger."""
         for fault in faults:
+            self.skipped[fault.id] = "the run ended first" if fault.when is None else "the trigger did not fire"
             if fault.at is not None:
                 self._world.call_at(fault.at, self._start_action(fault, None, None))
             elif fault.when is not None:
@@ -62,12 +68,15 @@ class FaultScheduler:
         if world.healed and (fault.when is None or fault.when.event != "left_ill"):
             # Skip the fault, because it could repair a member that must stay faulty. For example, a crash ends with a
             # restart.
+            self._skip(fault, "due after all faults had ended")
             return
         resolved = inject.resolve_targets(world, fault, member, other)
         if resolved is None:
             world.log(f"fault {fault.id}: skipped, there is no leader")
+            self._skip(fault, "there was no leader")
             return
         if world.healed and resolved.node in world.healthy_quorum:
+            self._skip(fault, "due after all faults had ended")
             return
         count = self._start_counts[fault.id] = self._start_counts.get(fault.id, 0) + 1
         if count > 1:
@@ -77,3 +86,10 @@ class FaultScheduler:
         if inject.inject_fault(world, resolved):
             world.event_counts[fault.do] += 1
             world.pairwise.record(world.now, fault.do, fault.for_ns)
+            self.skipped.pop(fault.id, None)
+        else:
+            self._skip(fault, "no effect on the target")
+
+    def _skip(self, fault: Fault, reason: str) -> None:
+        if fault.id in self.skipped:
+            self.skipped[fault.id] = reason

@@ -67,6 +67,8 @@ def page_data(
         # The run was minimized, so every message that arrives is needed for the failure.
         highlighted |= {step.number for step in steps if step.cause is not None and step.at < world.healed_at}
     faults = {event.fault.id.partition("#")[0] for event in recording.events if event.fault is not None}
+    starts = [event.at for event in recording.events if event.fault is not None and event.at >= start_ns]
+    focus_ns = end_ns if explanation.failed else min(starts, default=start_ns)
     return {
         "title": explanation.title,
         "guarantee": explanation.guarantee,
@@ -82,7 +84,8 @@ def page_data(
         ),
         "failed": explanation.failed,
         "range": [start_ns, end_ns],
-        "view": _initial_view(start_ns, end_ns, failed=explanation.failed),
+        "focus": focus_ns,
+        "view": _initial_view(start_ns, end_ns, focus_ns),
         "few": explanation.in_user_code
         or sum(bool(sent.arrival_times) for sent in recording.messages) <= EVEN_SPACING_MESSAGES_MAX,
         "programs": explanation.in_user_code,
@@ -114,14 +117,12 @@ def _pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def _initial_view(start_ns: int, end_ns: int, *, failed: bool) -> list[int]:
-    """Return the time range that the page shows initially.
-
-    A short run is shown in full. A long run is shown at its end if it failed, and at its start if it passed.
-    """
+def _initial_view(start_ns: int, end_ns: int, focus_ns: int) -> list[int]:
+    """Return the time range that the page shows initially: all of a short run, or the part around *focus_ns*."""
     if end_ns - start_ns <= 3 * INITIAL_VIEW_NS:
         return [start_ns, end_ns]
-    return [end_ns - INITIAL_VIEW_NS, end_ns] if failed else [start_ns, start_ns + INITIAL_VIEW_NS]
+    begin_ns = max(start_ns, min(focus_ns - INITIAL_VIEW_NS // 5, end_ns - INITIAL_VIEW_NS))
+    return [begin_ns, begin_ns + INITIAL_VIEW_NS]
 
 
 def _causal_past(steps: Sequence[RecordedStep]) -> frozenset[int]:

@@ -9,7 +9,7 @@ const ROLES = ["follower", "pre-candidate", "candidate", "leader", "down"];
 const LINES = ["follower", "candidate", "candidate", "leader", "down"];
 const lanes = byId("lanes");
 let labelLayer = null;
-let now = data.failed ? last : data.view[0], query = "", even = data.few || data.failed, lost = !data.silent, from = 0, to = 1;
+let now = data.focus, query = "", even = data.few || data.failed, lost = !data.silent, from = 0, to = 1;
 
 // With even spacing, a failing run shows only the events in its explanation: checks often fail after seconds of
 // nothing but heartbeats.
@@ -405,7 +405,7 @@ const zoom = (factor, around = scale(now)) => setView(around - (around - from) *
 function resetView() {
   byId("even").setAttribute("aria-pressed", even);
   byId("lost").setAttribute("aria-pressed", lost);
-  if (!even) setView(...data.view); else if (data.failed) setView(scale(last) - IN_VIEW, scale(last)); else setView(0, IN_VIEW);
+  if (even) setView(scale(data.focus) - 2, scale(data.focus) - 2 + IN_VIEW); else setView(...data.view);
 }
 
 function next(step, selected = events) {

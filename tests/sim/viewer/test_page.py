@@ -77,6 +77,9 @@ def test_page_can_be_navigated_by_keyboard(page: Path, tmp_path: Path) -> None:
         browser.open(page.as_uri())
         browser.wait_until("document.querySelectorAll('#lanes .leader').length > 0")
         assert browser.run("document.title") == "no failure"
+        first_fault = browser.run("data.faults[0][0]")
+        assert first_fault > 0
+        assert browser.run("now") == first_fault
         end = press("End")
         before = press("ArrowLeft")
         assert float(before.rstrip("s")) < float(end.rstrip("s"))
