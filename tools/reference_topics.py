@@ -103,10 +103,14 @@ To annotate a typed bucket, write `huton.sync.CodedBucket[User]`, or `CodedBucke
 A field is *hidden* if it is one of these:
 
 - excluded, with pydantic's `exclude` or `exclude_if`;
-- private: a private attribute of a model, or an attribute of an attrs class that starts with an underscore;
+- private: a private attribute of a model, or one with a leading underscore in an attrs class or from `__post_init__`;
 - redacted: it holds a string, a number or the like that is neither in what pydantic writes for the field, nor in what
-  pydantic reads back from that. That includes a rounded number, but not a sorted list, a time that loses only its zone
-  or a fraction of a second, or the fields that a subclass adds to the declared class.
+  pydantic reads back from that. That includes a rounded number, but not a sorted list, or a time that loses only its
+  zone or a fraction of a second. Text that a serializer encrypts counts wherever huton would store the attribute
+  itself: in a pydantic dataclass, an event, or a value without an annotation.
+
+The fields that a subclass adds to the declared class are not hidden. The default codec stores them, although pydantic's
+own JSON omits them, so mark a secret among them with `exclude`.
 
 Pydantic's options count only inside a model or a pydantic dataclass, and in its type arguments.
 
@@ -114,15 +118,16 @@ The default codec raises `InvalidRequest` if it would have to store a hidden fie
 default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
 omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So does `"pickle"`.
 A dict that stands for a declared model is encoded whole, so only an exact codec accepts one that has a hidden field.
+The same holds for a subclass that hides a field of the declared class, where pydantic would write that field.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
 codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a
 `SecretStr`, a bucket's exact codec stores its text. The JSON codecs of a task refuse it: give the field a default, or
 use `"pickle"`.
 
-A private attribute that `model_post_init` derives is no reason to refuse a value, because the reader derives it again.
-For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores the
-attribute if it holds only numbers, times and words of the visible fields, and refuses the value otherwise.
+A private attribute that a hook or a validator derives is no reason to refuse a value, because the reader derives it
+again. For an event, or a value without an annotation, the reader may not run that hook. The default codec then stores
+the attribute if it holds only numbers, times and words of the visible fields, and refuses the value otherwise.
 
 A task or step whose declared result has an excluded or private field is refused before its function runs, even if the
 field would keep its default, as an unused private cache does. Pass `codec="plain-json"` to omit the field. A wrapper

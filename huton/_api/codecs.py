@@ -146,9 +146,14 @@ class Coder(Generic[V, K]):
         return self if encode is self.codec[0] else Coder((encode, self.codec[1]), self.text_keys, self.is_builtin)
 
     def for_cache(self) -> Coder[V, K]:
-        """Return a coder that refuses a value whose time has passed, so that a cache computes it again."""
-        decode = getattr(getattr(self.codec[1], "__self__", None), "decode_valid", None) if self.is_builtin else None
-        return self if decode is None else attrs.evolve(self, codec=(self.codec[0], decode))
+        """Return a coder that refuses a value whose time has passed, so that a cache computes it again.
+
+        It also refuses to encode a value without its ``SecretStr``.
+        """
+        typed: Any = getattr(self.codec[1], "__self__", None) if self.is_builtin else None
+        if not hasattr(typed, "decode_valid"):
+            return self
+        return attrs.evolve(self, codec=(typed.encode_result, typed.decode_valid))
 
     def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
         """Encode the keys and values of *items*; see ``item_bytes``."""

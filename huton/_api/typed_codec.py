@@ -20,14 +20,22 @@ from typing import Any, Final, get_args, is_typeddict
 import attrs
 import msgspec
 
-from huton._api.values.classes import Classes, is_record
+from huton._api.values.classes import Classes, HiddenField, is_record
+from huton._api.values.copies import check_copy, count_secrets
 from huton._api.values.declared_types import from_json
-from huton._api.values.dict_records import check_dicts
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
 from huton._api.values.exact import check_read, find_needed, find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
-from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
-from huton._api.values.redaction import find_redacted, is_equal, may_redact, redact, refusal, reveal_model
+from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, overrides_dump, parse_model
+from huton._api.values.redaction import (
+    cannot_redact,
+    find_redacted,
+    is_equal,
+    may_redact,
+    redact,
+    refusal,
+    reveal_model,
+)
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
@@ -83,7 +91,8 @@ class TypedCodec:
                 self._encode_native = _model_json
         elif is_native and _holds_only_models(value_type):
             adapter = sys.modules["pydantic"].TypeAdapter(value_type)
-            self._encode_native = partial(adapter.dump_json, warnings=False)
+            if not any(overrides_dump(each) or overrides_dump(each, "model_dump_json") for each in models):
+                self._encode_native = partial(adapter.dump_json, warnings=False)
             self._decode = partial(parse_model, value_type, adapter.validate_json, by_alias)
 
     @property
@@ -102,7 +111,7 @@ class TypedCodec:
             value = self._screen(value)
         data, base = self._round_trip(value, self._encode_native(value))
         if self._is_plain:
-            check_dicts(value, base, self._type, self._format)
+            check_copy(value, base, self._type, self._format)
             if _MASK in data:
                 self._encode(value)  # Refuses a secret that would be lost.
             if self._may_lose_aliases and not is_equal(value, base) and self._encode_native(base) != data:
@@ -144,12 +153,12 @@ class TypedCodec:
         if self._is_plain:
             return redact(value, self._type, self._format)
         if not self._is_exact and (field := find_redacted(value, self._type)):
-            raise refusal(field, self._format)
+            raise refusal(field, self._format, is_needed=cannot_redact(value, self._type))
         return value
 
     def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
         if not self._is_exact:
-            check_dicts(value, base, self._type, self._format)
+            check_copy(value, base, self._type, self._format)
         patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
         redacted = find_redacted(value, self._type, in_models=patch is not None)
         if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:
@@ -160,6 +169,21 @@ class TypedCodec:
 
     def _part(self, data: bytes, base: object) -> Part:
         return Part(json.loads(data) if self._is_json else msgspec.msgpack.decode(data), base)
+
+    def encode_result(self, value: object) -> bytes:
+        """Like ``encode``, but a ``SecretStr`` that would be lost unasked counts as a hidden field."""
+        try:
+            data = self.encode(value)
+        except HiddenField:
+            raise
+        except TypeError as error:
+            if count_secrets(value):
+                raise HiddenField(str(error)) from None
+            raise
+        copy = value if self._is_plain or "pydantic.types" not in sys.modules else self.decode(data)
+        if not is_equal(value, copy) and count_secrets(value) > count_secrets(copy):
+            raise HiddenField("it has a secret in a hidden field, which its copy would lack")
+        return data
 
     def encode_comparable(self, value: object) -> bytes:
         """Like ``encode``, but omit what ``==`` overlooks, such as which fields of a model were set."""
@@ -186,7 +210,13 @@ class TypedCodec:
         base = self._decode(self._encode(self._screen(value)))
         if not self._is_plain and not is_equal(value, base):
             problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
-            Patcher(self._type).refuse_loss(find_patch(value, base, Patcher(self._type)), base, problem)
+            patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=False))
+            if patcher.hidden_fields and essential(patch):
+                kind, name = patcher.hidden_fields[0]
+                problem = (
+                    f'a member cannot keep the hidden field {kind.__name__}.{name}: pass codec="plain-{self._format}"'
+                )
+            patcher.refuse_loss(patch, base, problem)
         return self._encode_sorted(base)
 
     def decode(self, data: bytes) -> object:

@@ -10,13 +10,14 @@ from functools import lru_cache, partial
 from typing import Any, Final, Literal
 
 from huton._api.values.classes import CLASSES_MAX, HiddenField, UnknownClass, Unstorable
+from huton._api.values.copies import check_copy
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
-from huton._api.values.dict_records import check_dicts
 from huton._api.values.edits import Part, seal
 from huton._api.values.patches import Patcher, essential, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
 from huton._api.values.redaction import (
     Field,
+    cannot_redact,
     find_declared,
     find_redacted,
     is_equal,
@@ -76,14 +77,14 @@ def dump_exact(
     stored, mode, patch, is_copy = _dump(value, patcher, mode)
     _check_json((stored.text, [mode, patch]))
     if not is_copy and not keeps_hidden:
-        check_dicts(value, stored.base, kind, "json")
+        check_copy(value, stored.base, kind, "json")
     if patcher.lost_fields and not may_lose:
         raise refusal(patcher.lost_fields[0], "json", is_lost=True)
     is_clear = is_copy and (kind is Any or not may_redact(kind))  # The copy of an ``Any`` consists of JSON types.
     redacted = None if is_clear else find_redacted(value, kind, in_models=not is_copy and patch is not None)
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
-            raise refusal(field, "json")
+            raise refusal(field, "json", is_needed=cannot_redact(value, kind))
         patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
     if patch is not None:
         with suppress(*[UnknownClass] if is_lenient else []):  # Only the reader may be able to find a class.
@@ -136,7 +137,7 @@ def dump_plain(
             raise refusal(field, "json", is_needed=True, is_lost=field in patcher.lost_fields) from None
         raise
     if not keeps_hidden:
-        check_dicts(value, decoded, kind, "json")
+        check_copy(value, decoded, kind, "json")
     return dumped
 
 

@@ -47,7 +47,7 @@ from huton._api.values.classes import (
     layout_of,
 )
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
-from huton._api.values.redaction import adds_text
+from huton._api.values.redaction import adds_text, find_transformed
 
 TEXT_TYPES: Final[Mapping[str, Any]] = {
     kind.__name__: kind
@@ -386,16 +386,19 @@ class Patcher:
             tag, name = "record", self._name(layout.kind)
         fields, given = layout.fields(record) | layout.derived(record), layout.given(record)
         forms = {key: self._field(key, key in layout.visible, self._form, value) for key, value in fields.items()}
-        hidden = [key for key in layout.names if key not in layout.visible and forms.get(key, _OMITTED) is not _OMITTED]
+        private = [key for key in fields if key not in layout.visible and (key in layout.names or key[0] == "_")]
+        hidden = [key for key in private if forms[key] is not _OMITTED]
+        if not self._keeps_defaults and (transformed := find_transformed(record)):
+            self.hidden_fields.append((layout.kind, transformed))
         visible = {key: value for key, value in layout.fields(record).items() if key in layout.visible}
         runs_hooks = not self._is_lenient and self.classes.is_declared(layout.kind)
         for key in hidden:
             if self._keeps_defaults:
-                self.hidden_fields.append((layout.kind, key))
+                self.hidden_fields.extend([(layout.kind, key)] if key in layout.names else [])
             elif forms[key] == self._default_form(layout, visible, key, runs_hooks):
                 del forms[key]
             # A reader that may not run the hook needs its result. But a hook can also fetch a secret.
-            elif forms[key] != self._default_form(layout, visible, key, True) or adds_text(fields[key], visible):
+            elif adds_text(fields[key], visible) or not self._is_derived(record, layout, visible, key, forms[key]):
                 self.hidden_fields.append((layout.kind, key))
         if is_model(kind := layout.kind) and not self._is_in_hidden_field:
             required = [key for key, it in kind.model_fields.items() if it.is_required()]
@@ -407,9 +410,17 @@ class Patcher:
         """Return the form of the hidden field *name* in a record that is built from its *visible* fields."""
         try:
             record = layout.build(copy.deepcopy(visible) if runs_hooks else visible, None, runs_hooks)
-            return self._field(name, False, self._form, layout.fields(record)[name])
+            return self._field(name, False, self._form, (layout.fields(record) | layout.derived(record))[name])
         except Exception:  # The field has no default, or a hook needs a hidden field.
             return _OMITTED
+
+    def _is_derived(self, record: Any, layout: Layout, visible: dict[str, Any], name: str, form: Any) -> bool:
+        """Return whether a hook or a validator gives the hidden field *name* that *form*, from the *visible* fields."""
+        if name not in layout.names or form == self._default_form(layout, visible, name, True):
+            return True
+        with suppress(Exception):
+            return bool(form == self._form(getattr(load_model(layout.kind, dump_model(record)), name)))
+        return False
 
     def _name(self, kind: type) -> str:
         name = class_name(kind)

@@ -31,6 +31,11 @@ def is_pydantic_dataclass(kind: object) -> bool:
     return module is not None and isinstance(kind, type) and any(map(module.is_pydantic_dataclass, kind.__mro__))
 
 
+def overrides_dump(kind: Any, method: str = "model_dump") -> bool:
+    """Return whether *kind* is a model with its own *method*, which pydantic does not call for a part of a value."""
+    return is_model(kind) and getattr(kind, method) is not getattr(sys.modules["pydantic.main"].BaseModel, method)
+
+
 def dump_model(value: Any) -> object:
     """Return the model *value* as JSON types. This is msgspec's ``enc_hook``.
 

@@ -1,7 +1,8 @@
 """Finds the fields that a value's class keeps out of its encoding, which may hold secrets.
 
 A field is *redacted* if it holds a scalar that is neither in what pydantic writes for it, nor in what pydantic reads
-back. So another format or order hides nothing. For excluded and private fields, see also ``Layout.visible``.
+back. So another format or order hides nothing. Where huton would store the attribute itself, its words must
+also be in what pydantic writes. For excluded and private fields, see also ``Layout.visible``.
 
 msgspec encodes a pydantic dataclass like any other, and stored values depend on that: pydantic writes bytes
 differently, for example. So for a plain codec the value changes, and its encoding stays. An excluded field becomes its
@@ -26,6 +27,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, Final, get_args, get_origin
 
+import attrs
 import msgspec
 from typing_extensions import is_typeddict
 
@@ -38,7 +40,7 @@ from huton._api.values.classes import (
     is_same_class,
     layout_of,
 )
-from huton._api.values.pydantic_models import dump_model, is_model, is_pydantic_dataclass
+from huton._api.values.pydantic_models import dump_model, is_model, is_pydantic_dataclass, overrides_dump
 from huton._api.values.type_parts import is_transparent, parts_of
 from huton._util.system.annotations import attribute_types
 
@@ -93,6 +95,11 @@ def redact(value: Any, kind: Any, format_name: str | None) -> Any:
     return value
 
 
+def cannot_redact(value: Any, kind: Any) -> bool:
+    """Return whether a plain codec would refuse *value*, a *kind*."""
+    return find_redacted(redact(value, kind, None), kind) is not None
+
+
 def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, required: bool = False) -> Field | None:
     """Return a field in *value*, a *kind*, that pydantic would redact, or would exclude although msgspec writes it.
 
@@ -110,7 +117,7 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, requi
         seen.add(key)
         if (layout := layout_of(own)) is None or isinstance(part, Enum):
             parts += [(item, declared, is_in_pydantic) for item in items_of(part) if type(item) not in _SCALARS]
-        elif required and (names := _required_fields(own)):
+        elif required and is_model(own) and (names := _required_fields(own)):
             return own, names[0]
         elif in_models or not is_model(own):
             if applies := is_in_pydantic or is_model(own) or is_pydantic_dataclass(own):
@@ -127,6 +134,8 @@ def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, requi
 
 
 def _required_fields(kind: Any) -> list[str]:
+    if attrs.has(kind):
+        return [it.name for it in attrs.fields(kind) if it.name[0] == "_" and it.init and it.default is attrs.NOTHING]
     return [name for name, it in kind.model_fields.items() if it.exclude and it.is_required()] if is_model(kind) else []
 
 
@@ -182,6 +191,22 @@ def has_rules(kind: Any) -> bool:
     return (
         rules is None or not rules.is_empty or (is_model(kind) and any(it.exclude for it in kind.model_fields.values()))
     )
+
+
+def hidden_names(model: Any) -> list[str]:
+    """Return the fields that the class of *model* excludes or redacts."""
+    kind: Any = type(model)
+    layout, rules = layout_of(kind), _rules_of(kind)
+    assert layout is not None
+    excluded = [name for name in layout.fields(model) if name not in layout.visible]
+    return [*excluded, *(rules.hidden_fields(model, True) if rules else ())]
+
+
+def find_transformed(record: Any) -> str | None:
+    """Return a field of *record* with text that pydantic does not write, although it may read it back."""
+    kind: Any = type(record)
+    rules = _rules_of(kind) if is_model(kind) or is_pydantic_dataclass(kind) else None
+    return next(rules.transformed_fields(record), None) if rules else None
 
 
 @lru_cache(CLASSES_MAX)
@@ -253,7 +278,7 @@ class _Rules:
         self._kind: Final = get_origin(kind) or kind
         self._adapter: Final = sys.modules["pydantic"].TypeAdapter(kind)
         self._definitions: Final = {each["ref"]: each for each in self._adapter.core_schema.get("definitions", ())}
-        schema, self._has_serializer = self._adapter.core_schema, False
+        schema, self._has_serializer = self._adapter.core_schema, overrides_dump(kind)
         while schema["type"] not in ("dataclass-args", "model-fields"):  # Validators wrap the schema.
             self._has_serializer |= _is_custom(schema)
             if schema.get("root_model"):
@@ -310,7 +335,7 @@ class _Rules:
     def hidden_fields(self, record: Any, in_models: bool) -> Iterator[str]:
         """Yield the fields of *record* with data that pydantic would not write."""
         for name in self._excludable:
-            if self._is_excluded(name, value := getattr(record, name, None)) and value is not None:
+            if self._is_excluded(name, value := getattr(record, name, None)) and has_data(value):
                 is_default = is_equal(value, self._default(name))
                 if not is_default or not (is_model(self._kind) or _is_harmless(value)):
                     yield name
@@ -324,6 +349,15 @@ class _Rules:
                 shown = {each for scalar in _scalars(fields[name], Any, in_models) for each in _spellings(scalar)}
                 lost[name] = list(filter(shown.isdisjoint, lost[name]))
         yield from filter(lost.get, lost)
+        if not is_model(self._kind):  # msgspec writes the attributes.
+            yield from self.transformed_fields(record)
+
+    def transformed_fields(self, record: Any) -> Iterator[str]:
+        """Yield the fields of *record* with words that pydantic does not write, as if it encrypts them."""
+        for name in self._optional_keys:
+            texts = [it for it in _scalars(getattr(record, name, None), Any) if isinstance(it, str)]
+            if adds_text(texts, next(self._outputs(record, {name: texts}), texts)):
+                yield name
 
     def _outputs(self, record: Any, lost: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield what pydantic writes for fields, and what it reads back, for as long as any field has *lost* data."""
@@ -332,6 +366,8 @@ class _Rules:
         with suppress(Exception):  # The application's serializers and validators can raise anything.
             if any(lost.values()):
                 text = self._adapter.dump_json(record, by_alias=False, round_trip=True, warnings=False)
+                if overrides_dump(self._kind):
+                    text = json.dumps(dump_model(record))
                 yield layout.texts(json.loads(text))
                 if any(lost.values()):
                     yield layout.fields(self._adapter.validate_json(text, **names))
@@ -469,6 +505,10 @@ def _spellings(scalar: Any) -> list[Any]:
             keys.append(scalar.strftime("%H:%M:%S"))
         keys.append(str(sys.modules["pydantic_core"].to_jsonable_python(scalar, fallback=str)))
     return keys
+
+
+def has_data(value: Any) -> bool:
+    return value is not None and not is_equal(value, "")
 
 
 def is_equal(value: Any, other: Any) -> bool:

@@ -97,7 +97,9 @@ PLACES = [
 @pytest.mark.parametrize("hiding", VALUES, ids=lambda it: type(it).__name__)
 def test_only_an_exact_codec_stores_a_secret(hiding, route):
     for kind, value in (place(type(hiding), hiding) for place in PLACES):
-        with pytest.raises(InvalidRequest, match=r'codec="plain-\w+" to omit it, or codec="exact-') as raised:
+        can_omit = type(hiding).__name__ != "RedactedData"
+        advice = r'codec="plain-\w+" to omit it, or codec="exact-' if can_omit else 'so pass codec="exact-'
+        with pytest.raises(InvalidRequest, match=advice) as raised:
             through(route, "", kind, value)
         assert SECRET not in str(raised.value)
         assert through(route, "exact-", kind, value)[1] == value
@@ -119,6 +121,85 @@ def test_a_dict_that_stands_for_a_model_keeps_its_secret(kind, route):
     assert through(route, "exact-", list[kind], [data])[1] == [kind(**data)]
     if issubclass(kind, BaseModel):
         assert through(route, "plain-", list[kind], [{"name": "ada"}])[1] == [kind(name="ada")]
+
+
+Reversed = Annotated[
+    str,
+    PlainSerializer(lambda it: f"enc:{it[::-1]}"),
+    pydantic.BeforeValidator(lambda it: it[4:][::-1] if it.startswith("enc:") else it),
+]
+Open = declare("Open")
+
+
+class Guarded(Open):
+    """Hides a field of its base class."""
+
+    secret: str = Field("", exclude=True)
+
+
+@dataclasses.dataclass
+class Shop:
+    """Fetches a secret into an attribute that is no field."""
+
+    name: str
+
+    def __post_init__(self):
+        self._key = SECRET
+
+
+def masked_dump(self, **options):
+    return BaseModel.model_dump(self, **options) | {"secret": "***"}
+
+
+def masked_json(self, **options):
+    return json.dumps(self.model_dump(mode="json"))
+
+
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize(
+    "value",
+    [
+        declare("Encrypted", secret=(Reversed, ""))(name="ada", secret=SECRET),
+        declare("EncryptedData", "pydantic", (Reversed, ""))(name="ada", secret=SECRET),
+        declare("Overriding", model_dump=masked_dump, model_dump_json=masked_json)(name="ada", secret=SECRET),
+        Guarded(name="ada", secret=SECRET),
+        Shop("ada"),
+    ],
+    ids=lambda it: type(it).__name__,
+)
+def test_a_secret_that_its_class_would_not_write_is_refused_or_omitted(value, route):
+    kind = Open if isinstance(value, Open) else type(value)
+    for prefix in "", "plain-":
+        for declared, each in (kind, value), (list[kind], [value]):
+            with suppress(InvalidRequest):
+                assert SECRET not in through(route, prefix, declared, each)[0]
+    assert through(route, "exact-", type(value), value)[1] == value
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_a_number_that_a_validator_derives_is_no_reason_to_refuse(route):
+    assert through(route, "", Line, Line(count=2))[1]._total == 6
+
+
+class Line(BaseModel):
+    """Derives a private attribute in a validator."""
+
+    count: int
+    _total: int = 0
+
+    @pydantic.model_validator(mode="after")
+    def add_up(self):
+        self._total = 3 * self.count
+        return self
+
+
+@pytest.mark.parametrize("exclude", [True, False])
+def test_a_memoized_function_returns_its_secret_string(exclude, tmp_path):
+    kind = declare("Wrapped", secret=(pydantic.SecretStr | None, Field(None, exclude=exclude)))
+    with huton.sync.open(tmp_path, shared=False) as node:
+        load = node.bucket("b", type=kind).memoize(name="load", ttl=60)(lambda: kind(name="ada", secret=SECRET))
+        assert load().secret.get_secret_value() == load().secret.get_secret_value() == SECRET
+        assert not any(b"ada" in it for it in node.bucket("b").values())
 
 
 def test_a_dataclass_keeps_its_secret_from_collections_and_from_msgpack_without_a_type():
