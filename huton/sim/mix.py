@@ -10,6 +10,7 @@ import attrs
 from huton._util.system import IS_WINDOWS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
+from huton.sim.profile import REAL_NODE_PROFILES
 from huton.sim.schedule import Schedule
 
 DEFAULT_PROFILES: Final = (
@@ -59,6 +60,7 @@ ROTATIONS: Final = (
     # The production node, with its threads and files: 4,000 events per run.
     Rotation("core", 4 * SECOND, ("real-node",), 16),
     Rotation("core", 4 * SECOND, ("rollback",), 4),
+    Rotation("core", 4 * SECOND, ("direct-links",), 4),
     # Long runs under load: 20,000 events per run.
     Rotation("core", 10 * SECOND, DEFAULT_PROFILES, 1),
     Rotation("wire", 10 * SECOND, ("moves", "swarm", "flaky-net", "disk", "programs", "churn"), 1),
@@ -85,7 +87,7 @@ def fresh_settings(seed: int) -> tuple[str, str, int]:
     cycles, position = divmod(seed, len(MIX))
     rotation, turn = MIX[position]
     profile = rotation.profiles[(cycles * rotation.runs + turn) % len(rotation.profiles)]
-    if IS_WINDOWS and profile in ("real-node", "rollback"):  # They need POSIX files.
+    if IS_WINDOWS and profile in REAL_NODE_PROFILES:  # They need POSIX files.
         profile = "restarts"
     return profile, rotation.tier, rotation.duration_ns
 

@@ -36,6 +36,8 @@ PROFILE_NAMES: Final = tuple(
 )
 """The names of the available profiles (kinds of simulation run)."""
 
+REAL_NODE_PROFILES: Final = ("real-node", "rollback", "direct-links")
+"""The profiles whose runs have production nodes instead of a ``World``. They have their own faults and checks."""
 
 DEFAULT_PROBABILITY: Final = 0.7
 """The default probability that a run uses a given feature (a group of options) or fault template of its profile."""

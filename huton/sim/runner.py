@@ -17,15 +17,13 @@ from huton.sim.checks import CHECKS, Check, Violation
 from huton.sim.interrupts import interruptible
 from huton.sim.limits import lowered_limits, one_run_at_a_time
 from huton.sim.liveness import format_pending_work
+from huton.sim.profile import REAL_NODE_PROFILES
 from huton.sim.report import FailureKind, RunReport, describe_failure
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 
 __all__ = ["REAL_NODE_PROFILES", "RunReport", "run_world", "simulate"]
-
-REAL_NODE_PROFILES: Final = ("real-node", "rollback")
-"""The profiles whose runs have production nodes instead of a ``World``. They have their own faults and checks."""
 
 REAL_NODE_MODULE: Final = "huton.testing.real_nodes.run"
 """The module that executes those runs. It is on a higher layer."""

@@ -85,6 +85,18 @@ def test_clients_survive_a_rollback_of_all_disks(nodes: int) -> None:
     assert report == simulate(run)
 
 
+@pytest.mark.slow
+def test_threads_write_through_their_direct_link_under_faults() -> None:
+    """The mutants whose names start with DL show what the profile catches."""
+    text, run = StringIO(), draw_schedule(1, profile="direct-links", nodes=1, duration_ns=4 * SECOND)
+
+    report = simulate(run, trace=Trace(text))
+
+    assert report.failure is None, report.evidence
+    assert "with 1 direct links" in text.getvalue()
+    assert report == simulate(run)
+
+
 def test_the_default_mix_has_real_nodes() -> None:
     assert sum(fresh_settings(seed)[0] == "real-node" for seed in range(len(MIX))) >= len(MIX) / 20
 

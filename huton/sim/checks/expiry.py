@@ -109,9 +109,9 @@ class SweptUnderLoad(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        # Per leader: the last interval in which it applied writes while a sweep was overdue, and how many such
-        # intervals there were.
-        self._late: dict[str, tuple[int, int]] = {}
+        # Per leader: the last interval in which it applied writes while a sweep was overdue, how many such
+        # intervals there were, and the checkpoint that was in progress.
+        self._late: dict[str, tuple[int, int, object]] = {}
 
     def on_crash(self, member: SimMember) -> None:
         self._late.pop(member.name, None)
@@ -134,14 +134,15 @@ class SweptUnderLoad(Check):
         ):
             self._late.pop(member.name, None)
         elif state.applied != previous.applied and cluster_time + INTERVAL_NS > state.cluster_time:
-            applied = replica._applied
-            if applied.checkpointing is not None and applied.fill_ratio >= FILL_MAX_WITH_CREDIT:
+            applied, interval = replica._applied, self.world.now // INTERVAL_NS
+            last, count, checkpoint = self._late.get(member.name, (0, 0, None))
+            # A slow checkpoint counts as one interval. When it ends, the leader has memory for a sweep again.
+            is_waiting = checkpoint is not None and checkpoint == applied.checkpointing
+            if interval != last and is_waiting and applied.fill_ratio >= FILL_MAX_WITH_CREDIT:
                 self.run_state.count_exemption("sweeps_wait_for_checkpoint")
                 return
-            interval = self.world.now // INTERVAL_NS
-            last, count = self._late.get(member.name, (0, 0))
             count += interval != last
-            self._late[member.name] = interval, count
+            self._late[member.name] = interval, count, applied.checkpointing
             if count > LATE_INTERVALS_MAX:
                 late = (cluster_time - since) / SECOND
                 raise self.violation(

@@ -28,6 +28,7 @@ from huton.core.storage.interface import Storage
 from huton.errors import StorageError
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
+from huton.testing.real_nodes.blocking_socket import BlockingSocket
 from huton.testing.real_nodes.disk import Disk, Image, as_new_files
 from huton.testing.real_nodes.durability import CheckedStorage, DurableLog
 from huton.testing.real_nodes.network import ProcessNetwork
@@ -220,6 +221,10 @@ def _on_disk(method: Callable[..., object]) -> Callable[..., object]:
     return lambda *args, **kwargs: method(cast("NodeProcess", calling_process()).host.disk, *args, **kwargs)
 
 
+def _connect(real: object, address: tuple[str, int], timeout_s: float) -> BlockingSocket:
+    return BlockingSocket(cast("NodeProcess", calling_process()).network, address[0])
+
+
 def _wake_trio(real: Callable[..., None], *args: object, **kwargs: object) -> None:
     real(*args, **kwargs)
     cast("NodeProcess", calling_process()).main.send()
@@ -251,6 +256,8 @@ REPLACEMENTS: Final[Mapping[str, Callable[..., object]]] = {
     # All simulated processes share one real process, within which only ``flock`` locks conflict.
     "fcntl.lockf": lambda real, fd, operation: fcntl.flock(fd, operation),
     "fcntl.fcntl": _fcntl,
+    "socket.create_connection": _connect,
+    "huton._runtime.rpc.thread_writes.SocketWaiter": lambda real, socket: socket,
     "trio.lowlevel.TrioToken.run_sync_soon": _wake_trio,
     "huton._api.embedded.serve_inspection_socket": _skip_task,
     "huton._runtime.eventloop.slices.thread_time": lambda real: time.monotonic(),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, cast
+from typing import Final, TypeVar, cast
 
 import trio
 
@@ -12,6 +12,8 @@ from huton._runtime.eventloop.wakeup import Wakeup
 from huton.sim.options import MS
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import CooperativeThread
+
+S = TypeVar("S", bound="Stream")
 
 PORT: Final = 7420
 
@@ -31,12 +33,12 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
     ) -> None:
         self.process: Final = process
         self.thread: Final = thread
-        self.streams: Final[list[_Stream]] = []
+        self.streams: Final[list[Stream]] = []
         self.readable: Final = Wakeup()
         self.isolated_until = 0
         self._host = host
         self._listening = listening
-        self._backlog: list[_Stream] = []
+        self._backlog: list[Stream] = []
         self._connected = Wakeup()
 
     def break_links(self) -> None:
@@ -56,13 +58,13 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
         return PORT
 
     def peer_host(self, stream: trio.abc.Stream) -> str:
-        return cast("_Stream", stream).peer.network._host
+        return cast("Stream", stream).peer.network._host
 
     def addresses(self, stream: trio.abc.Stream) -> tuple[str, str]:
         return f"{self.peer_host(stream)}:0", f"{self._host}:0"
 
     def disconnect(self, stream: trio.abc.Stream) -> None:
-        assert isinstance(stream, _Stream)
+        assert isinstance(stream, Stream)
         stream.deliver(b"")
         stream.transmit(b"")
 
@@ -77,10 +79,14 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
 
     async def connect(self, host: str, port: int) -> trio.abc.Stream:
         await trio.sleep(0.001)
+        return self.open_stream(host, Stream)
+
+    def open_stream(self, host: str, kind: type[S]) -> S:
+        """Connect to *host* at once."""
         server = self._listening.get(host)
         if server is None or server.process.is_dead or self.process.is_dead:
             raise ConnectionRefusedError(f"nothing listens on {host}")
-        near, far = _Stream(self), _Stream(server)
+        near, far = kind(self), Stream(server)
         near.peer, far.peer = far, near
         server._backlog.append(far)
         server.thread.send(server._connected.set)
@@ -99,8 +105,8 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
 
     # ------------------------------------------------------------------ Poller
 
-    def watch(self, stream: trio.abc.Stream) -> _Stream:
-        return cast("_Stream", stream)
+    def watch(self, stream: trio.abc.Stream) -> Stream:
+        return cast("Stream", stream)
 
     async def wait(self) -> None:
         if any(stream.on_readable and stream.is_readable for stream in self.streams):
@@ -120,12 +126,12 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
         """Do nothing: the poller holds no resources."""
 
 
-class _Stream(trio.abc.Stream):
+class Stream(trio.abc.Stream):
     """One end of a connection, and its ``PolledSocket``. Empty data stands for the end of the stream."""
 
     def __init__(self, network: ProcessNetwork) -> None:
         self.network: Final = network
-        self.peer: _Stream
+        self.peer: Stream
         self.on_readable: Callable[[], None] | None = None
         self._received = b""
         self._has_ended = self._is_closed = False
@@ -194,8 +200,12 @@ class _Stream(trio.abc.Stream):
         return data
 
     async def aclose(self) -> None:
+        self.end()
+        await trio.lowlevel.checkpoint()
+
+    def end(self) -> None:
+        """Close the connection."""
         if not self._is_closed:
             self._is_closed = True
             self.network.streams.remove(self)
             self.network.disconnect(self)
-        await trio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""One run of the profiles ``real-node`` and ``rollback``: real nodes, their clients and faults, drawn from a seed."""
+"""One run of the profiles with real nodes: the nodes, their clients and faults, drawn from a seed."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from huton.sim.trace import Trace
 from huton.sim.violation import Violation
 from huton.testing.real_nodes.clients import KEYS, History, ThreadClient, WorkerClient
 from huton.testing.real_nodes.damage import damage_journal, damage_values
+from huton.testing.real_nodes.direct_links import LinkClient
 from huton.testing.real_nodes.disk import FREE_BYTES, Disk
 from huton.testing.real_nodes.host import Host, NodeProcess, patch_system
 from huton.testing.real_nodes.inspector import Inspector
@@ -97,8 +98,8 @@ def simulate(schedule: Schedule, trace: Trace | None) -> RunReport:
         failure, check, evidence = None, None, ""
         try:
             with closing(cluster):
-                run = cluster.run_rollbacks if schedule.profile == "rollback" else cluster.run
-                run(schedule.options.duration_ns)
+                runs = {"rollback": cluster.run_rollbacks, "direct-links": cluster.run_direct_links}
+                runs.get(schedule.profile, cluster.run)(schedule.options.duration_ns)
         except Exception as error:
             if trace is not None:
                 trace.write_line(scheduler.now, "".join(format_exception(error)))
@@ -199,8 +200,7 @@ class _Cluster:
         self._damage_first_host()
         history.check()
 
-    def run_rollbacks(self, duration_ns: int) -> None:
-        """Run the profile ``rollback``, with one round for each second of *duration_ns*."""
+    def _start_without_clients(self) -> None:
         self._inspectors.clear()
         for host in self._hosts:
             # Members recognize a rollback only within their log.
@@ -208,6 +208,17 @@ class _Cluster:
             host.on_open, host.on_moment = lambda _: None, lambda *_: None
             host.start()
         self._require(lambda: all(host.process and host.process.is_at_rest for host in self._hosts), "the start")
+
+    def run_direct_links(self, duration_ns: int) -> None:
+        """Run the profile ``direct-links``, with one fault for each second of *duration_ns*."""
+        self._start_without_clients()
+        client = LinkClient(self._scheduler, self._hosts, max(1, duration_ns // SECOND))
+        while (progress := client.progress) < client.goal:
+            self._require(lambda: client.progress > progress, "the client's writes")
+
+    def run_rollbacks(self, duration_ns: int) -> None:
+        """Run the profile ``rollback``, with one round for each second of *duration_ns*."""
+        self._start_without_clients()
         rounds = max(1, duration_ns // SECOND)
         clients = RollbackClients(self._scheduler, self._hosts, rounds)
         while (finished := clients.finished_rounds) < rounds:
