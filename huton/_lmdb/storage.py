@@ -19,7 +19,7 @@ from huton._lmdb.borrowing import LOG_DIRECTORY
 from huton._lmdb.bulk_load import build_state
 from huton._lmdb.commit_mark import CommitMarkFile
 from huton._lmdb.compaction import StateCopy, release_unused_pages
-from huton._lmdb.directory import SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
+from huton._lmdb.directory import JOURNAL_FILE, SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
 from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
 from huton._lmdb.log_summary import SummarizedLog
 from huton._lmdb.metadata import NodeMetadata
@@ -171,6 +171,10 @@ class LmdbStorage:
     @property
     def file_id(self) -> str:
         return files.file_id(self._environment.path / DATA_FILE)
+
+    @property
+    def journal_id(self) -> str:
+        return files.file_id(self._directory.path / JOURNAL_FILE)
 
     def save_commit_mark(self, mark: CommitMark) -> None:
         self._require_bootstrapped()

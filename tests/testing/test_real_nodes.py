@@ -64,6 +64,19 @@ def test_an_old_copy_is_safe_only_with_file_ids(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.long
+def test_a_copy_that_rsync_puts_back_is_safe_only_with_the_journals_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.testing.real_nodes.run.OLD_COPY_CHANCE", 1)
+    monkeypatch.setattr("huton.testing.real_nodes.old_copies.RSYNC_CHANCE", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr("huton._lmdb.storage.LmdbStorage.journal_id", "any journal")
+        seed = next(seed for seed in range(60) if simulate(schedule(seed, 3)).check == "old-copy")
+
+    report = simulate(schedule(seed, 3))
+
+    assert report.failure is None, report.evidence
+
+
+@pytest.mark.long
 def test_a_node_that_reports_lag_without_waiting_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node's own report does not excuse a stale read of the caller's write."""
     monkeypatch.setattr(ReadYourWrites, "hold", lambda *_: None)

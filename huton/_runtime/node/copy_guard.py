@@ -23,12 +23,17 @@ log = get_logger("huton.node")
 MARK_INTERVAL_NS: Final = 1_000_000_000
 """How often a member that writes nothing stores a commit mark that has changed."""
 
+UNCONFIRMED: Final = "unconfirmed"
+"""The recorded ``file_id`` of a copy. No file has this id, so 0.8.0, which ignores the journal's, sees a copy too."""
+
 
 class CopyGuard:
     """Keeps the evidence against old copies for the member that owns *storage*.
 
-    The member's address *book* records the identity of the files on which it was last confirmed. Releases up to 0.6.0
-    drop that field at each start, so a directory that they have used is never mistaken for a new copy.
+    The member's address *book* records the identity of the files on which it was last confirmed: the log's database and
+    the journal. Either can change without the other, and a tool such as rsync puts back only the files that differ.
+    A release drops the ids that it does not know at each start, so a directory that it has used is never mistaken for a
+    new copy.
 
     Args:
         take_over: whether the operator has declared this directory authoritative.
@@ -46,10 +51,13 @@ class CopyGuard:
         self._raft: Raft | None = None
         self._saved_mark = NO_COMMIT_MARK
         self._file_id: Final = storage.file_id
-        self.is_copy = bool(book.file_id and self._file_id and book.file_id != self._file_id and not take_over)
+        has_other_files = _differ(book.file_id, self._file_id) or _differ(book.journal_id, storage.journal_id)
+        self.is_copy = has_other_files and not take_over
         self._started_as_copy: Final = self.is_copy
-        if not self.is_copy:
-            book.file_id = self._file_id
+        if self.is_copy:
+            book.file_id = UNCONFIRMED
+        else:
+            self._record_files()
 
     def attach(self, raft: Raft) -> None:
         """Follow the member's new Raft core."""
@@ -57,7 +65,7 @@ class CopyGuard:
         if self.is_copy and raft.other_voters:
             log.warning(
                 "this data directory is a copy, which may be outdated: until this member has caught up with a leader, "
-                "its vote counts only if all voters agree. If a voter cannot return, see take_over (--take-over)"
+                "its vote counts only if all voters agree. If a voter cannot return, see take_over=True"
             )
 
     def save_mark(self) -> None:
@@ -77,6 +85,11 @@ class CopyGuard:
         while self.is_copy:
             await clock.sleep_until(clock.now() + self._raft.config.heartbeat_interval_ns)
             if self._note_confirmation():
+                self._store.save_soon(self._book.encode())
+        while self._file_id and not self._book.journal_id:  # The first write to a new log creates the journal.
+            await clock.sleep_until(clock.now() + self._raft.config.heartbeat_interval_ns)
+            self._record_files()
+            if self._book.journal_id and self._raft.peers:
                 self._store.save_soon(self._book.encode())
         while True:
             await sleep_aligned(clock, MARK_INTERVAL_NS)
@@ -105,5 +118,14 @@ class CopyGuard:
         """If the member has just been confirmed, update the address book and return True."""
         if not self.is_copy or self._raft is None or self._raft.is_unconfirmed:
             return False
-        self.is_copy, self._book.file_id = False, self._file_id
+        self.is_copy = False
+        self._record_files()
         return True
+
+    def _record_files(self) -> None:
+        self._book.file_id, self._book.journal_id = self._file_id, self._storage.journal_id
+
+
+def _differ(recorded_id: str, found_id: str) -> bool:
+    """Return whether two file ids are both known, and belong to different files."""
+    return bool(recorded_id and found_id and recorded_id != found_id)

@@ -26,11 +26,12 @@ STARTS_MAX: Final = (1 << NUMBER_BITS) - 1
 
 @attrs.frozen
 class _StoredBook:
-    """``Addresses`` with further fields, which releases up to 0.6.0 ignore."""
+    """``Addresses`` with further fields. A release ignores those that it does not know, and drops them at its start."""
 
     located: tuple[MemberAddress, ...]
     file_id: str = ""
     upgrade: Upgrade | None = None
+    journal_id: str = ""
 
 
 _STORED_BOOK_CODEC: Final = Codec[_StoredBook]("address list", {1: _StoredBook}, {})
@@ -48,7 +49,8 @@ class AddressBook:
 
     Attributes:
         changed: whether the book has changed since the caller last reset this flag.
-        file_id: the ``Storage.file_id`` with which this member was last confirmed, or "". It is never gossiped.
+        file_id, journal_id: those of the ``Storage`` on which this member was last confirmed, or "". They are never
+            gossiped.
         upgrade: when a member of the cluster first ran this release. An older release drops this field when it
             starts, so the next upgrade after a rollback has a time of its own.
     """
@@ -60,6 +62,7 @@ class AddressBook:
     _me: NodeId | None = None
     _non_members: tuple[NodeId, ...] = ()
     file_id: str = ""
+    journal_id: str = ""
 
     def set_members(self, members: Iterable[Member], non_members: Iterable[NodeId] = ()) -> None:
         """Add the missing *members* to the address book, and remove all other nodes. Known addresses are kept.
@@ -170,7 +173,9 @@ class AddressBook:
 
     def encode(self) -> bytes:
         """Serialize the book for storage."""
-        return _STORED_BOOK_CODEC.encode(_StoredBook(self.gossip_entries(), self.file_id, self.upgrade))
+        return _STORED_BOOK_CODEC.encode(
+            _StoredBook(self.gossip_entries(), self.file_id, self.upgrade, self.journal_id)
+        )
 
     @staticmethod
     def decode(record: bytes | None) -> AddressBook:
@@ -186,4 +191,5 @@ class AddressBook:
         except FrameError as error:
             raise CorruptRecord(f"the peer addresses in this data directory are corrupt: {error}") from None
         entries = {entry.node: entry for entry in addresses.located}
-        return AddressBook(entries=entries, file_id=stored.file_id, upgrade=earliest_upgrade(stored.upgrade))
+        upgrade = earliest_upgrade(stored.upgrade)
+        return AddressBook(entries=entries, file_id=stored.file_id, journal_id=stored.journal_id, upgrade=upgrade)

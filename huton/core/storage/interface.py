@@ -263,6 +263,11 @@ class Storage(Protocol):
         """Identifies the log's file, so that a copy has another id. Empty if the system has no reliable one."""
         ...
 
+    @property
+    def journal_id(self) -> str:
+        """Like ``file_id``, for the file with the newest entries. Empty until the log's first write has created it."""
+        ...
+
     def save_commit_mark(self, mark: CommitMark) -> None:
         """Store *mark* for ``recover``, without a sync. Disk errors are ignored, and the mark may be lost."""
         ...

@@ -274,6 +274,7 @@ class MemoryStorage:
         self._peers: bytes | None = None
         self._clock: bytes | None = None
         self.file_id = ""
+        self.journal_id = ""
         self.commit_mark: CommitMark = NO_COMMIT_MARK
         self._durable: MemoryLog
         self._written: MemoryLog

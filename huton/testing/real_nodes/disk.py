@@ -80,6 +80,12 @@ def as_new_files(image: Image) -> Image:
     return [(path, data, synced, dropped, "") for path, data, synced, dropped, _ in image]
 
 
+def skipping_unchanged(copy: Image, present: Image) -> Image:
+    """Return what rsync leaves if it puts *copy* back over *present*: the files that do not differ keep their ids."""
+    ids = {(path, data): file_id for path, data, _, _, file_id in present}
+    return [(path, data, synced, dropped, ids.get((path, data), "")) for path, data, synced, dropped, _ in copy]
+
+
 class Disk:
     """The disk that holds the data directory *path*. The methods that take *real* replace that function.
 
@@ -170,6 +176,8 @@ class Disk:
 
     def file_id(self, real: object, path: Path) -> str:
         """Return an id that survives a simulated crash, although that writes all real files again."""
+        if not path.exists():
+            return ""
         inode = self._inode(path)
         inode.file_id = inode.file_id or f"file {next(self._file_numbers)}"
         return inode.file_id

@@ -7,19 +7,29 @@ process remembers what the copy lacks. ``specs/Copies.tla`` has the same fault.
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from huton._lmdb.borrowing import LOG_DIRECTORY
+from huton._lmdb.directory import JOURNAL_FILE
 from huton._lmdb.env import DATA_FILE
 from huton.core.peers import AddressBook
 from huton.core.raft.types import LEADER, ZERO_INDEX, ZERO_TERM, Index, Term
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.testing.real_nodes.clients import History
+from huton.testing.real_nodes.disk import skipping_unchanged
 from huton.testing.real_nodes.host import DiskCopy, Host
 from huton.testing.real_nodes.scheduler import Scheduler
 
 POLL_INTERVAL_NS: Final = 5 * MS
+
+RSYNC_CHANCE: Final = 0.5
+"""How often the copy replaces only the files that have changed."""
+
+
+def _log_files(host: Host) -> tuple[Path, Path]:
+    return host.disk.path / LOG_DIRECTORY / DATA_FILE, host.disk.path / JOURNAL_FILE
 
 
 class OldCopies:
@@ -44,8 +54,8 @@ class OldCopies:
         for host in self._committed:
             if host.process is None or host.raft is None:
                 return False
-            recorded = AddressBook.decode(host.process.storage.peers).file_id
-            if recorded != host.disk.file_id(None, host.disk.path / LOG_DIRECTORY / DATA_FILE):
+            book = AddressBook.decode(host.process.storage.peers)
+            if [book.file_id, book.journal_id] != [host.disk.file_id(None, path) for path in _log_files(host)]:
                 return False
         return True
 
@@ -81,6 +91,12 @@ class OldCopies:
         scheduler, self._is_pending = self._scheduler, False
         if self._history.is_closing:
             return
+        image, logs = copy
+        if scheduler.random.random() < RSYNC_CHANCE:
+            synced = skipping_unchanged(image, host.disk.image(loses_power=False))
+            # A member that keeps both of these files has lost nothing, and would not be a copy.
+            if not all(file_id for path, *_, file_id in synced if path in _log_files(host)):
+                image = synced
         committed = [self._committed.get(host, (ZERO_INDEX, ZERO_TERM))]
         for each in self._hosts:
             if each.raft is not None:
@@ -92,4 +108,4 @@ class OldCopies:
             # The members that have those entries may return only after the others have tried to elect a leader.
             limit_ns = 100 * MS if each is host or each in absent else 3 * SECOND // 2
             each.crash(scheduler.draw_duration(limit_ns), loses_power=False)
-        host.restore(copy)
+        host.restore((image, logs))

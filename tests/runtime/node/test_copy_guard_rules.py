@@ -21,6 +21,7 @@ class Disk:
 
     def __init__(self, file_id, confirmed_on=None):
         self.file_id, self.marks, self.fails = file_id, [], False
+        self.journal_id = "journal" if file_id else ""
         self.peers = None if confirmed_on is None else AddressBook(file_id=confirmed_on).encode()
 
     def save_commit_mark(self, mark):
@@ -41,7 +42,8 @@ class Disk:
             return function()
 
         env = SimpleNamespace(clock=MockTime(), offload=SimpleNamespace(run_sync=run_sync))
-        return CopyGuard(env, self, AddressBook.decode(self.peers), self, take_over=take_over)
+        self.book = AddressBook.decode(self.peers)
+        return CopyGuard(env, self, self.book, self, take_over=take_over)
 
 
 def attach(guard, members="abc"):
@@ -84,6 +86,29 @@ async def test_a_member_with_peers_records_its_files_during_its_first_run(file_i
     disk.file_id = "new"
 
     assert disk.open().is_copy == (disk.peers is not None) == bool(file_id and members != "a")
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["upgraded", "new"])
+@on_mock_time
+async def test_another_journal_alone_makes_a_copy(is_new):
+    """A new member has no journal at first. The record of an upgraded one lacks the journal's id."""
+    disk = Disk("old")
+    if is_new:
+        disk.journal_id = ""
+    else:
+        disk.peers = AddressBook(file_id="old").encode()
+    attach(guard := disk.open())
+    assert not guard.is_copy
+    disk.peers = disk.peers and disk.book.encode()  # A member stores its book at each restart.
+    await run_for(0.01, guard.run)
+    disk.journal_id = "journal"
+    await run_for(0.15, guard.run)
+    assert not disk.open().is_copy
+
+    disk.journal_id = "put back"
+
+    assert disk.open().is_copy
+    assert disk.book.file_id not in ("", disk.file_id), "0.8.0, which compares only this id, sees a copy too"
 
 
 @pytest.mark.parametrize("ends_by", ["crash", "close"])
