@@ -17,7 +17,7 @@ async def main(name: str, bind: str) -> None:
     scheduler.add_job(lambda: print(f"{name} cleans up", flush=True), "interval", seconds=1)
     scheduler.start(paused=True)
     async with huton.aio.open(
-        f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False
+        f"data/{name}", name=name, bind=bind, autopilot=True, expect=3, peers="127.0.0.1:7420", shared=False
     ) as node:
         async for term in node.lead("scheduler"):
             async with term:

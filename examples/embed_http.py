@@ -36,7 +36,9 @@ options = parser.parse_args()
 
 with (
     suppress(KeyboardInterrupt),
-    huton.sync.open(options.data_dir, name=options.name, bind=options.bind, peers=options.peers) as node,
+    huton.sync.open(
+        options.data_dir, name=options.name, bind=options.bind, autopilot=True, expect=3, peers=options.peers
+    ) as node,
     ThreadingHTTPServer(("127.0.0.1", options.port), Handler) as server,
 ):
     bucket = node.bucket("example")

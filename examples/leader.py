@@ -13,7 +13,7 @@ import huton
 
 async def main(name: str, bind: str) -> None:
     async with huton.aio.open(
-        f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False
+        f"data/{name}", name=name, bind=bind, autopilot=True, expect=3, peers="127.0.0.1:7420", shared=False
     ) as node:
         async for term in node.lead("workers"):
             async with term:

@@ -16,7 +16,9 @@ def report(night: str) -> None:
 
 
 name, bind = sys.argv[1:]
-with huton.sync.open(f"data/{name}", name=name, bind=bind, peers="127.0.0.1:7420", expect=3, shared=False) as node:
+with huton.sync.open(
+    f"data/{name}", name=name, bind=bind, autopilot=True, expect=3, peers="127.0.0.1:7420", shared=False
+) as node:
     done = node.bucket("reports")
     while True:
         night = time.strftime("%Y-%m-%d")

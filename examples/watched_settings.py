@@ -18,7 +18,9 @@ def write(settings: huton.sync.Bucket) -> None:
 
 
 name, address, peer = sys.argv[1:]
-with huton.sync.open(f"data/{name}", name=name, bind=address, peers=peer, expect=3, shared=False) as node:
+with huton.sync.open(
+    f"data/{name}", name=name, bind=address, autopilot=True, expect=3, peers=peer, shared=False
+) as node:
     bucket = node.bucket("settings")
     threading.Thread(target=write, args=(bucket,), daemon=True).start()
     current: dict[bytes, bytes] = {}
