@@ -282,9 +282,10 @@ class Config:
             separate process.
         learner: join as a non-voting member, which replicates all data but does not count towards the quorum.
         expect: the number of initial members with which to bootstrap a new cluster. With None, the node must already
-            belong to a cluster or use ``join``. Once the data directory belongs to a cluster, only autopilot uses it.
-            If ``open`` gets ``peers`` without it, a new node joins their cluster or adopts their ``expect``. If no peer
-            answers within 3 seconds, the node forms a cluster of one, and ``open`` logs a warning.
+            belong to a cluster or use ``join``. If ``open`` gets ``peers`` without it, a new node waits for them. It
+            then joins their cluster, or forms one with them. Without autopilot, the only member of a cluster raises
+            ``ConfigError`` if this is above 1. So does a node that has started alone, and now names other nodes in
+            ``peers`` or ``join``, unless this is 1.
         autopilot: manage the membership automatically. A new node joins the cluster that it finds at ``peers``, or
             forms one if there is none. The cluster keeps ``expect`` voters, makes further nodes learners, and replaces
             failed voters with them. Set it on all members.
@@ -458,16 +459,16 @@ class Config:
         if self.restore is not None:
             if self.join or self.expect not in (None, 1):
                 raise ConfigError(
-                    "restore: a backup is restored into a new single-member cluster, so omit join and expect; "
-                    "start the other nodes with join only"
+                    "restore: a backup is restored into a new single-member cluster, so omit join= and expect=; "
+                    "start the other nodes with join= only"
                 )
             object.__setattr__(self, "expect", 1)
         if self.join and self.expect is not None:
             raise ConfigError(
-                "join, expect: set only one of them: join joins an existing cluster, and expect creates a new one"
+                "join, expect: set only one of them: join= joins an existing cluster, and expect= creates one"
             )
         if self.learner and not self.join:
-            raise ConfigError("learner: only a node that joins an existing cluster can be a learner: set join too")
+            raise ConfigError("learner: only a node that joins an existing cluster can be a learner: set join= too")
         if self.expect is not None and self.expect > 1 and not self.peers:
             raise ConfigError(f"peers: at least one seed peer is required with expect={self.expect}")
         if self.resp is not None and self.request_timeout == attrs.fields(Config).request_timeout.default:
@@ -512,14 +513,15 @@ class Config:
     def _check_discovery(self) -> None:
         if self.autopilot and (self.join or self.learner):
             raise ConfigError(
-                "autopilot: it decides when a node joins and whether it votes, so set peers instead of join and learner"
+                "autopilot: it decides when a node joins and whether it votes, so set peers= instead of join= and "
+                "learner="
             )
         if self.autopilot and self.expect is None:
-            raise ConfigError("autopilot: set expect to the number of voters to keep, such as 3")
+            raise ConfigError("autopilot: set expect= to the number of voters to keep, such as 3")
         if self.autopilot and self.restore is not None and self.expect != 1:
             raise ConfigError(
                 "autopilot, restore: each node would restore its own cluster: create the data directory of one node "
-                "with 'huton restore', and start all nodes without restore"
+                "with 'huton restore', and start all nodes without restore="
             )
         if self.cluster_id is not None:
             cluster_id = clean_setting(self.cluster_id).lower()

@@ -22,7 +22,6 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import ThreadGuard, register_member
 from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
 from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
-from huton._runtime.node.directory_check import warn_of_running_alone
 from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.local_node import LocalNode
@@ -95,8 +94,6 @@ async def open_embedded(
             from huton._runtime.backups.outdated import check_at_start
 
             storage, start_check = await check_at_start(config, env, storage)
-        if not isinstance(config, DirectoryConfig) and _is_alone(storage):  # ``open`` warns in each of its programs.
-            warn_of_running_alone(config)
         keys = await env.offload.run_sync(partial(load_cluster_keys, config)) if config.key_source else None
         listeners, address = await listen(
             config, env, AddressBook.decode(storage.peers).lookup(storage.identity.node_id)
@@ -206,13 +203,6 @@ async def _watch_directory(local_node: LocalNode) -> None:
     while True:
         await wait_for_tick(local_node.env.clock, local_node.driver)
         local_node.check_directory()
-
-
-def _is_alone(storage: Storage) -> bool:
-    if storage.cluster_info is None:
-        return False
-    members = AddressBook.decode(storage.peers).members() or storage.cluster_info.configuration.members
-    return all(member.id == storage.identity.node_id for member in members)
 
 
 def _check_bootstrap_config(config: Config, storage: Storage) -> None:

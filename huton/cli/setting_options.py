@@ -122,6 +122,40 @@ def _flag(option: str) -> str:
     return "--" + option.replace("_", "-")
 
 
+_OPTIONS: Final = {
+    name: _flag(setting.option or name)
+    for name, setting in SETTINGS.items()
+    if setting.kind not in (Kind.TLS, Kind.KEY)
+}
+_WORD_START, _WORD_END = r"(?<![^\s(])", r"(?=[.,:;)]*(?:\s|$))"
+_ARGUMENT: Final = re.compile(rf'{_WORD_START}({"|".join(_OPTIONS)})=(True|\d+|"[^"]*")?{_WORD_END}')
+_KEYWORD: Final = re.compile(
+    rf"{_WORD_START}({'|'.join(name for name in _OPTIONS if '_' in name)})(?: \(--[a-z-]+\))?{_WORD_END}"
+)
+
+
+def with_options(message: str) -> str:
+    """Return the error *message* with the agent's options in place of the keywords of ``open``.
+
+    A message names a setting in its prefix ("join, expect: …"), as an argument ("expect=1"), or by a name with an
+    underscore. Other names, such as "peers", are also ordinary words.
+    """
+    prefix, colon, rest = message.partition(": ")
+    if colon and all(name in _OPTIONS for name in prefix.split(", ")):
+        message = ", ".join(_OPTIONS[name] for name in prefix.split(", ")) + colon + rest
+    return _KEYWORD.sub(lambda found: _OPTIONS[found[1]], with_argument_options(message))
+
+
+def with_argument_options(message: str) -> str:
+    """Like ``with_options``, but only for arguments. A log's other words may come from clients."""
+
+    def replace(found: re.Match[str]) -> str:
+        value = (found[2] or "").strip('"')
+        return _OPTIONS[found[1]] + ("" if value in ("", "True") else f" {value}")
+
+    return _ARGUMENT.sub(replace, message)
+
+
 def _make_options(name: str, setting: Setting) -> Iterator[Decorator]:
     if setting.kind is Kind.KEY:
         return

@@ -6,6 +6,8 @@ import inspect
 import json
 import math
 import re
+import subprocess
+import sys
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -20,6 +22,7 @@ import huton.sync
 from huton._api.pickling import LIMITS
 from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
 from huton.cli import main
+from huton.cli.setting_options import with_argument_options, with_options
 from huton.config import Config, Settings
 from huton.core.kv.limits import VALUE_BYTES_CAP
 from huton.errors import ConfigError
@@ -200,3 +203,35 @@ def test_a_node_starts_with_one_warning_for_a_capped_size(
 
     warnings = [message.split(",")[0] for message in caplog.messages if "capped" in message]
     assert warnings == [f"{name}: {32 << 20} is capped at {cap}"]
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("join, expect: set only one: join= joins", "--join, --expect: set only one: --join joins"),
+        ('pass autopilot=True, expect=1 or join="[::1]:7420".', "pass --autopilot, --expect 1 or --join [::1]:7420."),
+        ("client_token: set backup_dir too (or take_over)", "--token-file: set --backup-dir too (or --take-over)"),
+        ("set peer_secret (--peer-secret-file)", "set --peer-secret-file"),
+        ("data: /srv/backup_dir, backup_dir/a, 'cluster_id', s3://a?name=1 and shared=False have no peers", None),
+    ],
+)
+def test_the_agent_names_its_options_in_errors(message: str, expected: str | None) -> None:
+    assert with_options(message) == (expected or message)
+
+
+def test_a_log_keeps_words_that_may_come_from_clients() -> None:
+    assert with_argument_options("bucket backup_dir needs expect=1") == "bucket backup_dir needs --expect 1"
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_an_agent_that_would_write_alone_names_its_options(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path, name="a", shared=False):
+        pass
+    options = "--name a --expect 3 --peers 127.0.0.1:1 --bind 127.0.0.1:0 --resp off --http off"
+    command = [sys.executable, "-m", "huton", "agent", "--data-dir", str(tmp_path), *options.split()]
+
+    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+
+    assert result.returncode == 2
+    assert re.search("--expect: .* with --autopilot and the same --expect and --peers. .* --expect 1", result.stderr)

@@ -378,7 +378,7 @@ class MembershipAdmin:
         self._error_log = ErrorLog(log)
 
     async def add(self, address: Address | str, *, learner: bool) -> str:
-        """Add the node at *address*, which must have been started with ``--join``; return its name."""
+        """Add the node at *address*, which must have been started with ``join``; return its name."""
         try:
             target = str(parse_address(address) if isinstance(address, str) else address)
         except ConfigError as error:
@@ -400,7 +400,7 @@ class MembershipAdmin:
             raise AdminRequestRefused(f"no huton node answers at the peer address {target}: {hello}")
         if hello.cluster_id is not None or not hello.joins:
             known = any(member.id == hello.node for member in (await self._read_configuration()).members)
-            state = "is already a member" if known else "was not started with --join"
+            state = "is already a member" if known else "was not started with join="
             raise AdminRequestRefused(f"{member_name(hello.node)} at {target} {state}")
         await self.admit(Member(hello.node, hello.address, MemberRole.LEARNER if learner else MemberRole.JOINING))
         return member_name(hello.node)

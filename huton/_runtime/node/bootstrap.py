@@ -14,6 +14,7 @@ import trio
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
+from huton._runtime.node.directory_check import find_wanted_peers
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
 from huton._runtime.node.version_hold import inherit_upgrade
@@ -85,6 +86,7 @@ def bootstrap_protocol_for(
         return JoinProtocol(attrs.evolve(me, part=role), cluster_id, is_pinned=is_pinned, survey=survey)
     # No other node can know a newly assigned port, unless a different address is advertised.
     is_new_address = config.bind.port == 0 and config.advertise is None
+    follows_peers = isinstance(config, DirectoryConfig) and config.follows_peers
     return BootstrapProtocol(
         member=me,
         expect=config.expect or 1,
@@ -96,7 +98,8 @@ def bootstrap_protocol_for(
             map(str, config.peers),
             is_new_address=is_new_address,
             take_over=config.take_over,
-            follows_peers=isinstance(config, DirectoryConfig) and config.follows_peers,
+            follows_peers=follows_peers,
+            needs_peers=follows_peers and bool(find_wanted_peers(config)),
         ),
         autopilot=config.autopilot and bool(config.peers) and config.restore is None,
     )
@@ -201,7 +204,7 @@ class BootstrapDriver:
         if isinstance(self.protocol, BootstrapProtocol) and hello.cluster_id == self.protocol.previous_cluster_id:
             raise WrongCluster(
                 f"{self._me.id} has a new data directory and is not a member of cluster "
-                f"{hello.cluster_id.hex()}: start it with --join"
+                f"{hello.cluster_id.hex()}: start it with join= or autopilot=True"
             )
 
     def on_probe_result(self, address: str, result: Hello | str) -> None:

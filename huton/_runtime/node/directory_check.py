@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Final
 
 from huton._lmdb.markers import is_claimed, is_data_directory
-from huton._util.system.loggers import get_logger
 from huton.config import Config, DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
 
-log = get_logger("huton.node")
-
 IGNORED_PREFIXES: Final = (".", "shared.", "lost+found")
 """A directory counts as empty if all its names start with one of these. ``shared.*`` are huton's own lock files."""
+
+NO_MEMBERS: Final = ""
+"""What ``describe_wanted_members`` returns for a node that may serve alone."""
 
 
 def check_directory(config: DirectoryConfig) -> None:
@@ -58,16 +58,34 @@ def find_wanted_peers(config: Config) -> list[str]:
     return [str(peer) for peer in (*config.peers, *config.join) if peer not in (config.bind, config.advertise)]
 
 
-def warn_of_running_alone(config: Config) -> None:
-    """Warn if *config* names other nodes. The caller has found that the node is the only member of its cluster."""
-    if peers := find_wanted_peers(config):
-        log.warning(
-            "%s is a cluster of one node, and shares no data with its peers (%s) until they join it. New peers "
-            "do so if they have no expect, or have join set to this node's address. If they already have a cluster, "
-            "start this node with a new data directory while they run",
-            config.data_dir,
-            ", ".join(peers),
-        )
+def describe_wanted_members(config: Config) -> str:
+    """Format what *config* asks for that a cluster of one cannot give, or return ``NO_MEMBERS``."""
+    if (config.expect or 1) > 1 and not config.autopilot:
+        return f"{config.expect} members"
+    peers = find_wanted_peers(config)
+    return f"other nodes ({', '.join(peers)})" if peers else NO_MEMBERS
+
+
+def check_not_alone(config: Config, *, has_had_peers: bool = False) -> None:
+    """Check that *config* allows a node to serve, which the caller has found to be the only member of its cluster.
+
+    Args:
+        has_had_peers: whether the node has formed its cluster with others, or has joined it. An operator has then
+            removed them, and ``peers`` and ``join`` only say how the node once found them.
+
+    Raises:
+        ConfigError: *config* asks for other members, with which the node would share none of its writes.
+    """
+    wanted = describe_wanted_members(config)
+    setting = "expect" if (config.expect or 1) > 1 else "join" if config.join else "peers"
+    if wanted == NO_MEMBERS or (has_had_peers and setting != "expect"):
+        return
+    raise ConfigError(
+        f"{setting}: {config.data_dir} holds a cluster of one member, which would write alone, but the settings ask "
+        f"for {wanted}. To grow this cluster, start all nodes with autopilot=True and the same expect= and peers=. "
+        f"To serve alone, pass expect=1{' in place of join=' if config.join else ''}. If the others already have a "
+        "cluster, join it with a new data directory, because clusters never merge"
+    )
 
 
 def _list_files(path: Path) -> list[str]:

@@ -54,7 +54,7 @@ def not_ready_reason(
     elif driver.replica.status().leader is None and (copies := driver.replica.raft.unconfirmed_voters):
         reason = (
             f"a leader: the data directory of {', '.join(map(member_name, copies))} is a copy, which may lack "
-            "acknowledged writes. Start all voters, or accept that risk: restart it with take_over (--take-over)"
+            "acknowledged writes. Start all voters, or accept that risk: restart it with take_over=True"
         )
     elif driver.replica.status().leader is None:
         reason = "a leader: a majority of the members must be up and reachable"

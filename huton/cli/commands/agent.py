@@ -20,7 +20,14 @@ from huton._util.text import clean_setting
 from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
-from huton.cli.setting_options import effective_options, make_config, read_settings, setting_options
+from huton.cli.setting_options import (
+    effective_options,
+    make_config,
+    read_settings,
+    setting_options,
+    with_argument_options,
+    with_options,
+)
 from huton.config import load_server_tls, load_tls
 from huton.errors import (
     AddressUnavailable,
@@ -48,6 +55,13 @@ def _erase_progress(_record: logging.LogRecord) -> bool:
     return True
 
 
+def _name_options(record: logging.LogRecord) -> bool:
+    """A log filter that makes the advice in huton's warnings name the agent's options."""
+    if record.levelno >= logging.WARNING and record.name.startswith("huton."):
+        record.msg, record.args = with_argument_options(record.getMessage()), ()
+    return True
+
+
 @click.command(
     epilog="""\b
 Examples:
@@ -56,10 +70,10 @@ Examples:
 
 \b
   Start a three-node cluster on one machine (one terminal per node):
-    huton agent --name a --data-dir data/a --expect 3 --peers 127.0.0.1:7420
-    huton agent --name b --data-dir data/b --expect 3 --peers 127.0.0.1:7420 \\
+    huton agent --name a --data-dir data/a --autopilot --expect 3 --peers 127.0.0.1:7420
+    huton agent --name b --data-dir data/b --autopilot --expect 3 --peers 127.0.0.1:7420 \\
         --bind 127.0.0.1:7430 --resp 127.0.0.1:7431 --http 127.0.0.1:7432
-    huton agent --name c --data-dir data/c --expect 3 --peers 127.0.0.1:7420 \\
+    huton agent --name c --data-dir data/c --autopilot --expect 3 --peers 127.0.0.1:7420 \\
         --bind 127.0.0.1:7440 --resp 127.0.0.1:7441 --http 127.0.0.1:7442
 
 \b
@@ -85,10 +99,11 @@ HUTON_SHARED=false. A list replaces the file's list.
 
 \b
 A cluster is bootstrapped once, when all expected members have connected. After
-that, a node reads its membership from its data directory and ignores --expect,
---bootstrap, --restore and --join. With --autopilot, all nodes use the same
-options, now and later: --expect is the number of voters to keep, and each node
-chooses its --name and --bind unless you set them.
+that, a node reads its membership from its data directory. A cluster of one
+refuses to start if its options ask for more members, unless it has --autopilot.
+With --autopilot, all nodes use the same options, now and later: --expect is the
+number of voters to keep, and each node chooses its --name and --bind unless you
+set them.
 
 \b
 With --bootstrap and an empty data directory, a node first looks for an existing
@@ -137,6 +152,7 @@ def agent(
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter(LOG_FORMAT))
     handler.addFilter(_erase_progress)
+    handler.addFilter(_name_options)
     logging.basicConfig(level=log_level.upper(), handlers=[handler])
     if as_json and not check:
         raise click.UsageError("--json applies only to --check")
@@ -187,12 +203,13 @@ def agent(
         run_agent(config, server_addresses)
     except ConfigError as error:
         may_pass = isinstance(error, AddressUnavailable | BackupUnavailable)
-        exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, str(error))
+        exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, with_options(str(error)))
     except MemberRemoved as error:
-        exit_with_error(EXIT_REMOVED, str(error))
+        exit_with_error(EXIT_REMOVED, with_options(str(error)))
     except CorruptRecord as error:
-        exit_with_error(EXIT_FAILED, f"{error}. See docs/operate/backup.md to recover from a corrupt data directory")
+        advice = "See docs/operate/backup.md to recover from a corrupt data directory"
+        exit_with_error(EXIT_FAILED, f"{with_options(str(error))}. {advice}")
     except (StorageError, RemoteError) as error:
-        exit_with_error(EXIT_FAILED, str(error))
+        exit_with_error(EXIT_FAILED, with_options(str(error)))
     except OSError as error:
         exit_with_error(EXIT_FAILED, f"{error.strerror}: {error.filename}" if error.filename else str(error))

@@ -36,8 +36,8 @@ Examples:
 \b
 Stop all agents that use the directories first. The most up-to-date directory
 becomes a single-node cluster; its previous contents are kept in its subdirectory
-'former'. Start that agent as before, then join the other machines to it with
-empty data directories.
+'former'. Start that agent with --autopilot, or with --bootstrap in place of
+--expect and --join. Then join the other machines to it with empty data directories.
 
 \b
 Pass the same cluster key, certificates or peer secret as to the agents. A crash
@@ -147,7 +147,7 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
     cluster_info = force_new_cluster(newest, config.map_size_bytes, SystemRandom().randbytes)
     _echo(
         f"{path} now holds the new cluster {cluster_info.cluster_id.hex()}, with {config.name} as its "
-        "only member: start its agent as before"
+        "only member: start its agent with --autopilot, or with --bootstrap in place of --expect and --join"
     )
     _echo(f"join the other nodes with empty data directories; the previous data is in {path / 'former'}")
     if as_json:

@@ -106,13 +106,22 @@ PROPOSAL_TIMEOUT_NS: Final = 10_000_000_000
 """A bootstrap proposal is aborted unless all its members accept it within this time."""
 
 EXCLUDED_TIMEOUT_NS: Final = 10_000_000_000
-"""How long a node keeps trying to bootstrap after it learns that a cluster was bootstrapped without it.
+"""How long a node keeps running after it learns that a cluster was bootstrapped without it.
 
-If the node has found no other node to bootstrap with by then, it stops.
+It forms no other cluster meanwhile. The delay lets the nodes that know only this one find that cluster too.
 """
 
 REPORTS_MAX: Final = 1000
 """The maximum number of distinct log messages per process, so that peers cannot fill the log or the memory."""
+
+HOW_TO_JOIN: Final = "To join it, start this node with autopilot=True, or with join= in place of expect="
+
+
+def _describe_exclusion(cluster_id: bytes) -> str:
+    return (
+        f"cluster {cluster_id.hex()} was bootstrapped without this node. {HOW_TO_JOIN}. To create another cluster, "
+        "give the new nodes peers= that include no member of the existing one. This data directory holds no data yet"
+    )
 
 
 class BootstrapProtocol:
@@ -221,14 +230,20 @@ class BootstrapProtocol:
         return self._survey.describe_obstacle(now, self._peers.members(), self._expect)
 
     def _describe_waiting_peers(self) -> str | None:
+        if self._excluded is not None:
+            return f"an operator, because {_describe_exclusion(self._excluded[1])}"
         if self._single_node is None or not self._follows_peers:
             return None
         expected = self._single_node.expected_by_peers()
         if self._expect > 1:
-            return f"{self._expect} nodes to form a cluster, as the peers expect, of which {len(expected) + 1} replied"
+            return f"{self._expect} nodes to form a cluster, of which {len(expected) + 1} replied"
         if len(set(expected)) > 1:
             return f"the peers to agree on expect, which is {expected[0]} on some and {expected[-1]} on others"
-        return f"{expected[0]} other nodes to form the cluster that this node will join" if expected else None
+        if expected:
+            return f"{expected[0]} other nodes to form the cluster that this node will join"
+        silent = self._single_node.silent_peers()
+        awaited = f"a reply from {', '.join(silent)}" if silent else "another node"
+        return f"{awaited}, to join or form a cluster. To start a cluster of one instead, pass expect=1"
 
     def step(self, now: int, event: Event) -> list[Effect]:
         """Process *event* at *now* (monotonic nanoseconds), and return the actions to execute in order."""
@@ -284,7 +299,7 @@ class BootstrapProtocol:
                 if expect == 1:
                     self._effects += self._single_node.report_silent_peers()
                 else:
-                    self._report(f"the peers expect {expect} initial members, so this node does too", urgent=False)
+                    self._report(f"forming a cluster of {expect} initial members with the peers", urgent=False)
             initial_members = self._candidates(now)
             if initial_members and initial_members[0].id == self._me.id:
                 cluster_id = self._new_cluster_id()
@@ -311,6 +326,8 @@ class BootstrapProtocol:
             self._abort()
 
     def _may_propose(self, now: int) -> bool:
+        if self._excluded is not None:
+            return False
         if self._survey is not None:
             return self._survey.may_propose(now, self._peers.members())
         return self._single_node is None or self._expect > 1 or self._single_node.may_bootstrap(now)
@@ -410,7 +427,7 @@ class BootstrapProtocol:
                 self._on_peer_seen(now, message.member)
                 self._handle_notice(now, message)
         elif isinstance(message, BootstrapProposal):
-            if self._survey is None or self._survey.is_clear(now):
+            if self._excluded is None and (self._survey is None or self._survey.is_clear(now)):
                 self._handle_proposal(sender, message)
         elif isinstance(message, BootstrapAborted):
             promise = self._promise
@@ -469,10 +486,9 @@ class BootstrapProtocol:
             self._start_write(SaveClusterInfo(cluster_info_from(message)))
 
     def _handle_other_cluster(self, now: int, sender: NodeId, message: BootstrapExcluded) -> None:
-        self._report(
-            f"{sender} belongs to cluster {message.cluster_id.hex()}, which was bootstrapped without this node",
-            urgent=self._survey is None and not self._follows_peers,
-        )
+        text = f"{sender} belongs to cluster {message.cluster_id.hex()}, which was bootstrapped without this node"
+        is_stuck = self._survey is None and not self._follows_peers
+        self._report(f"{text}. {HOW_TO_JOIN}" if is_stuck else text, urgent=is_stuck)
         self._peers.exclude(sender)
         if self._excluded is None and self._single_node is None and self._survey is None:
             self._excluded = now, message.cluster_id
@@ -499,16 +515,10 @@ class BootstrapProtocol:
 
     def _check_excluded(self, now: int) -> None:
         """Stop this node if the other nodes have bootstrapped a cluster without it."""
-        if self._excluded is None or self._promise is not None or self._peers.available(now):
+        if self._excluded is None or self._promise is not None:
             self._excluded = None
         elif now - self._excluded[0] >= EXCLUDED_TIMEOUT_NS:
-            self._effects.append(
-                Excluded(
-                    f"cluster {self._excluded[1].hex()} was bootstrapped without this node. To join it, start "
-                    "this node with --join; to create another cluster, start it and its new peers with --peers "
-                    "that include no member of the existing one. This data directory holds no data yet"
-                )
-            )
+            self._effects.append(Excluded(_describe_exclusion(self._excluded[1])))
 
     def _broadcast_notice(self, now: int) -> None:
         """Send this node's status to all peers."""
@@ -521,6 +531,9 @@ class BootstrapProtocol:
         if has_adopted and (self._single_node is None or self._single_node.may_bootstrap_alone(to)):
             # The adopted ``expect`` would tell the receiver that it can go ahead.
             notice = attrs.evolve(notice, expect=1, known=())
+        elif self._single_node is not None and self._single_node.defers_to(to):
+            # Any ``expect`` above 1 tells the receiver that it can go ahead, whichever name comes first.
+            notice = attrs.evolve(notice, expect=2)
         self._send(to, notice)
 
     def _make_notice(self, now: int) -> BootstrapNotice:

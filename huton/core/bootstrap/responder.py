@@ -102,7 +102,7 @@ class BootstrapResponder:
             f"member of this name with another incarnation ({same_name.id}, last known at "
             f"{same_name.address}), and this data directory belongs to {node}. If the member's own data "
             "directory still exists, start the member with it. If it is lost, start this node with "
-            "--join to replace the member. If this is a different node, give it another name"
+            "autopilot=True or join= to replace the member. If this is a different node, give it another name"
         )
 
     def find_same_name(self, node: NodeId) -> Member | None:

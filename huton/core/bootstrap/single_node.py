@@ -3,7 +3,7 @@
 A second cluster could form in two ways: a cluster's first node loses its disk and is restarted with its usual command,
 or several machines are all configured to bootstrap alone. A node cannot detect either case by itself, so it checks:
 
-- It probes its ``--peers``. If a peer belongs to a cluster, the node stops, and must be restarted with ``--join``.
+- It probes its ``peers``. If a peer belongs to a cluster, the node stops, and must be restarted with ``join``.
 - If several nodes want to bootstrap, the one with the smallest name does. The others then find its cluster.
 - Members of an existing cluster may still dial the node's previous identity: see ``stale_identity``.
 
@@ -12,9 +12,10 @@ larger name yields as soon as it learns of the node, by listing the node in its 
 promise until the node goes silent. The node stops waiting for a peer that is silent for ``PEER_TIMEOUT_NS``. So two
 clusters can form only if two nodes never hear from each other.
 
-A node that has peers but no ``expect`` *follows* its peers. It joins a cluster that it finds, instead of stopping. If
-its peers are waiting for several initial members, it adopts their ``expect`` at the moment at which it would have
-bootstrapped alone. Two rules keep that from creating more clusters:
+A node that has peers but no ``expect`` *follows* its peers. It joins a cluster that it finds, instead of stopping, and
+yields to every node that would bootstrap alone. Otherwise it chooses an ``expect`` at the moment at which it would have
+bootstrapped. If its peers are waiting for several initial members, it adopts their number. If they all follow, it
+waits until each address replies, and expects them all. Two rules keep that from creating more clusters:
 
 - The node adopts an ``expect`` only while fewer nodes than that announce it. Otherwise it waits, and joins the result.
   Such nodes take their turns by the rules above, so each one counts those before it.
@@ -73,13 +74,14 @@ class _Rival:
         yielded_at: when the other node last promised to let this node bootstrap first, or reported that it will not
             bootstrap alone; None if never.
         expect: the number of initial members in its last notice.
-        bootstraps_alone: whether it may bootstrap alone even if its peers expect more members.
+        bootstraps_alone: whether it may bootstrap alone even if its peers expect more members; None before its first
+            notice.
     """
 
     seen_at: int
     yielded_at: int | None = None
     expect: int = 1
-    bootstraps_alone: bool = True
+    bootstraps_alone: bool | None = None
 
 
 class SingleNodeBootstrap:
@@ -92,6 +94,7 @@ class SingleNodeBootstrap:
         take_over: the operator has declared this data directory authoritative. The node then waits only for *peers*,
             and not for members of an existing cluster that might dial its address.
         follows_peers: the node has no ``expect`` of its own.
+        needs_peers: it follows peers other than itself, so it waits while it has found no other node.
 
     Attributes:
         stale_identity: detects whether this node was a member of an existing cluster.
@@ -107,19 +110,23 @@ class SingleNodeBootstrap:
         is_new_address: bool = False,
         take_over: bool = False,
         follows_peers: bool = False,
+        needs_peers: bool = False,
     ) -> None:
         self._me = me
         self.follows_peers: Final = follows_peers
+        self._needs_peers = needs_peers
         self.resolved: tuple[str, ...] = ()
         self.found: AddressProbed | None = None
         self._no_peers_wait_ns = 0 if is_new_address or take_over else NO_PEERS_WAIT_NS
         self.stale_identity: Final = StaleIdentityCheck(me, take_over=take_over)
         # The addresses to probe, each with the reason why its last probe failed, or "" if that probe got a reply.
         self._addresses = dict.fromkeys(peers, "no reply in time")
+        self._configured = tuple(self._addresses)
         self._probing: dict[str, None] = {}
         self._rivals: dict[NodeId, _Rival] = {}
-        # The nodes that will join this node's cluster by themselves, such as those with autopilot.
-        self._joining: dict[NodeId, None] = {}
+        # The nodes that will join this node's cluster by themselves, such as those with autopilot, and when each was
+        # last seen.
+        self._joining: dict[NodeId, int] = {}
         # The time spent listening for peers, and when that total was last updated.
         self._listened_ns = 0
         self._counted_until: int | None = None
@@ -142,8 +149,8 @@ class SingleNodeBootstrap:
             effects = self._handle_notice(now, event.message) if event.message.member.id == event.sender else []
         elif isinstance(event, DialedAs):
             self.stale_identity.on_dialed(now, event, None)
-        elif isinstance(event, PeerSeen) and event.is_joining and len(self._joining) < MEMBERS_MAX:
-            self._joining[event.member.id] = None
+        elif isinstance(event, PeerSeen) and event.is_joining:
+            self._record_joining(event.member)
         elif isinstance(event, AddressesResolved) and self.follows_peers:
             # A probe of a name reaches only one of its addresses, which may be this node's own.
             self.resolved = event.addresses
@@ -160,23 +167,36 @@ class SingleNodeBootstrap:
         return self._listened_ns >= (PEER_TIMEOUT_NS if any(self._addresses.values()) else self._no_peers_wait_ns)
 
     def choose_expect(self) -> int | None:
-        """Return the number of initial members once this node may bootstrap, or None if it leaves that to others."""
-        expected = self.expected_by_peers()
-        if not expected or not self.follows_peers:
+        """Return the number of initial members once this node may bootstrap, or None if it must wait for others."""
+        if not self.follows_peers:
             return 1
-        return expected[0] if len(set(expected)) == 1 and len(expected) < expected[0] else None
+        rivals = self._active_rivals()
+        if any(rival.bootstraps_alone for rival in rivals):
+            return None
+        if expected := self.expected_by_peers():
+            return expected[0] if len(set(expected)) == 1 and len(expected) < expected[0] else None
+        # A node that only joins cannot be an initial member, and waits for this one.
+        is_awaited = any(self._is_recent(seen_at) for seen_at in self._joining.values())
+        if self._needs_peers and (self.silent_peers() or not (rivals or is_awaited)):
+            return None
+        return min(1 + len(rivals), MEMBERS_MAX)
 
     def expected_by_peers(self) -> list[int]:
         """Return the ``expect`` of each active node that is waiting for further initial members, in ascending order."""
-        return sorted(
-            rival.expect
-            for node, rival in self._rivals.items()
-            if rival.expect > 1 and node not in self._joining and self._listened_ns - rival.seen_at < PEER_TIMEOUT_NS
-        )
+        return sorted([rival.expect for rival in self._active_rivals() if rival.expect > 1])
+
+    def silent_peers(self) -> list[str]:
+        """Return the current addresses of the configured peers at which no node replies."""
+        addresses = self.resolved or self._configured
+        return [address for address in addresses if address != self._me.address and self._addresses.get(address)]
+
+    def defers_to(self, node: NodeId) -> bool:
+        """Return whether this node follows its peers, and knows that *node* wants to bootstrap alone."""
+        return self.follows_peers and node in self._rivals and self._rivals[node].bootstraps_alone is True
 
     def may_bootstrap_alone(self, node: NodeId) -> bool:
         """Return whether *node* might bootstrap alone unless this node keeps it waiting."""
-        return node not in self._rivals or self._rivals[node].bootstraps_alone
+        return node not in self._rivals or self._rivals[node].bootstraps_alone is not False
 
     def probe_peers(self) -> list[Effect]:
         """Probe each address that has no probe in progress, to learn whether the node there is now in a cluster."""
@@ -203,10 +223,18 @@ class SingleNodeBootstrap:
             self._listened_ns += min(now - self._counted_until, STALL_THRESHOLD_NS)
         self._counted_until = now
 
+    def _is_recent(self, seen_at: int) -> bool:
+        return self._listened_ns - seen_at < PEER_TIMEOUT_NS
+
+    def _active_rivals(self) -> list[_Rival]:
+        return [
+            each for node, each in self._rivals.items() if node not in self._joining and self._is_recent(each.seen_at)
+        ]
+
     def _blocks_bootstrap(self, now: int, rival: _Rival) -> bool:
         """Return whether *rival* might still bootstrap: it is active and has not promised to wait for this node."""
         has_yielded = rival.yielded_at is not None and now - rival.yielded_at < PROMISE_TTL_NS
-        return not has_yielded and self._listened_ns - rival.seen_at < PEER_TIMEOUT_NS
+        return not has_yielded and self._is_recent(rival.seen_at)
 
     def _handle_probe_result(self, event: AddressProbed) -> list[Effect]:
         address, member = event.address, event.member
@@ -221,7 +249,10 @@ class SingleNodeBootstrap:
             self.found = event
         else:
             self._addresses[address] = ""
-            if not event.is_joining:
+            if event.is_joining:
+                self._record_joining(member)
+            else:
+                self._joining.pop(member.id, None)  # It may have restarted with other settings.
                 self._record_rival(member)
         return []
 
@@ -236,7 +267,7 @@ class SingleNodeBootstrap:
         rival.bootstraps_alone = notice.expect == 1 and notice.follows_peers is not True
         if notice.expect == 1 or self.follows_peers:
             # The other node may also bootstrap a cluster, so probe it from now on, even if its address is not in
-            # --peers.
+            # ``peers``.
             self._add_address(member.address, "")
         if notice.expect != 1:
             rival.yielded_at = now
@@ -245,7 +276,7 @@ class SingleNodeBootstrap:
             if notice.pledged is None and any(known.id == self._me.id for known in notice.known):
                 rival.yielded_at = now
             return []
-        if self._reported_rival:
+        if self._reported_rival or self.follows_peers:
             return []
         self._reported_rival = True
         text = f"{member_name(member.id)} at {member.address} is also bootstrapping a cluster, and its name comes first"
@@ -254,6 +285,10 @@ class SingleNodeBootstrap:
     def _add_address(self, address: str, failure: str) -> None:
         if len(self._addresses) < MEMBERS_MAX:
             self._addresses.setdefault(address, failure)
+
+    def _record_joining(self, member: Member) -> None:
+        if member.id in self._joining or len(self._joining) < MEMBERS_MAX:
+            self._joining[member.id] = self._listened_ns
 
     def _record_rival(self, member: Member) -> _Rival | None:
         """Record that *member*, a node that might also bootstrap a cluster, was seen.
@@ -271,6 +306,6 @@ class SingleNodeBootstrap:
 def _excluded_effect(address: str, member: Member, cluster_id: bytes) -> Excluded:
     return Excluded(
         f"{member_name(member.id)} at {address} belongs to cluster {cluster_id.hex()}: to join it, "
-        f"start this node with --join {address}. To create another cluster, remove that cluster's "
-        "members from --peers. This data directory holds no data yet"
+        f'start this node with join="{address}". To create another cluster, remove that cluster\'s '
+        "members from peers=. This data directory holds no data yet"
     )

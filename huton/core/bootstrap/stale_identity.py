@@ -96,6 +96,6 @@ def _describe(event: DialedAs, *, refuse: bool) -> str:
     return (
         f"{found}. To prevent writes that the other members would never see, this node refuses all "
         "requests; its data is kept. If the other directory is lost, start this node with an empty "
-        f"one and --join {event.member.address}; if this node's directory is the right one, start it "
-        "with --take-over"
+        f'one and join="{event.member.address}"; if this node\'s directory is the right one, start it '
+        "with take_over=True"
     )

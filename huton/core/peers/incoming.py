@@ -60,7 +60,7 @@ MEMBER_ONLY_FRAMES: Final = (FrameKind.ADDRESSES, FrameKind.RELAY, FrameKind.ADM
 
 NON_MEMBER_WARNING: Final = (
     "ignoring its messages, because neither this node nor a known member lists it as a member; "
-    "if it is one, add its address to this node's --peers"
+    "if it is one, add its address to this node's peers="
 )
 
 

@@ -198,7 +198,7 @@ def make_recovered_state(
     if hard_state.term >> NUMBER_BITS:
         raise CorruptRecord(
             f"log: hard state: term {hard_state.term} is too high for further elections; an older version "
-            "accepted it from a non-member. Restart this member with a new data directory and --join"
+            "accepted it from a non-member. Restart this member with a new data directory, and join= or autopilot=True"
         )
     if log.last_term > hard_state.term:
         raise CorruptRecord(f"log: hard state: term {hard_state.term} is below the last entry's term {log.last_term}")

@@ -521,13 +521,23 @@ def test_excluded_node_stops_after_timeout() -> None:
     assert ends[0] == 10
 
 
-def test_node_with_an_available_peer_is_not_excluded() -> None:
-    """A seed may point to an old cluster while the other new nodes are still starting."""
-    node = BootstrapProtocol(member=B, expect=3, promise=None, new_cluster_id=lambda: b"x" * 16)
-    for second in range(20):
-        node.step(second * SECOND, PeerSeen(A))
-        node.step(second * SECOND, MessageReceived(A.id, BootstrapExcluded(cluster_id=b"x" * 16)))
-        node.step(second * SECOND, PeerSeen(C))
-        node.step(second * SECOND, MessageReceived(C.id, notice(C, expect=3)))
+@pytest.mark.parametrize(("me", "other"), [(B, C), (C, B)], ids=["proposer", "acceptor"])
+def test_excluded_nodes_form_no_second_cluster(me: Member, other: Member) -> None:
+    """After a restore, the empty nodes would otherwise serve an empty database beside the restored one."""
+    node = BootstrapProtocol(member=me, expect=2, promise=None, new_cluster_id=lambda: b"y" * 16)
+    proposal = BootstrapProposal(cluster_id=b"y" * 16, proposer=B.id, members=(B, C))
+    effects = []
+    for second in range(11):
+        for event in (
+            PeerSeen(A),
+            MessageReceived(A.id, BootstrapExcluded(cluster_id=b"x" * 16)),
+            MessageReceived(other.id, notice(other, expect=2)),
+            MessageReceived(other.id, proposal),
+            BootstrapTimeout(),
+        ):
+            effects += node.step(second * SECOND, event)
 
-        assert not [effect for effect in node.step(second * SECOND, BootstrapTimeout()) if isinstance(effect, Excluded)]
+    assert not saves(effects)
+    (end,) = [effect for effect in effects if isinstance(effect, Excluded)]
+    assert "autopilot=True" in end.text
+    assert "autopilot=True" in node.describe_obstacle(10 * SECOND)

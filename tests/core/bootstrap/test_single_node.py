@@ -114,11 +114,12 @@ def bootstrapped_at(effects: list[tuple[int, Effect]]) -> int | None:
     return next((now for now, _ in only(effects, SavePromise)), None)
 
 
-def notice(sender: Member, *known: Member, expect: int = 1, promised: bytes | None = None) -> MessageReceived:
+def notice(
+    sender: Member, *known: Member, expect: int = 1, promised: bytes | None = None, follows: bool = False
+) -> MessageReceived:
     proposer = None if promised is None else sender.id
-    return MessageReceived(
-        sender.id, BootstrapNotice(member=sender, expect=expect, known=known, pledged=promised, proposer=proposer)
-    )
+    message = BootstrapNotice(member=sender, expect=expect, known=known, pledged=promised, proposer=proposer)
+    return MessageReceived(sender.id, attrs.evolve(message, follows_peers=True) if follows else message)
 
 
 # ------------------------------------------------------------------ waiting for peers
@@ -128,7 +129,7 @@ def notice(sender: Member, *known: Member, expect: int = 1, promised: bytes | No
     ("is_new_address", "confirmed", "waits"), [(True, False, 0), (False, True, 0), (False, False, NO_PEERS_WAIT_NS)]
 )
 def test_node_without_peers_waits_for_previous_members(is_new_address: bool, confirmed: bool, waits: int) -> None:
-    """It does not wait with a newly assigned port, or with `--take-over`."""
+    """It does not wait with a newly assigned port, or with `take_over`."""
     node = single_node_protocol(A, is_new_address=is_new_address, confirmed=confirmed)
 
     assert bootstrapped_at(effects_of(node, until=waits)) == waits
@@ -163,13 +164,13 @@ def test_node_bootstraps_after_timeout_and_logs_silent_peers() -> None:
 
 
 def test_node_stops_if_a_peer_belongs_to_a_cluster() -> None:
-    """The error suggests `--join`."""
+    """The error suggests `join`."""
     effects = effects_of(single_node_protocol(A, B, C), until=1, answers=(AddressProbed(C.address, C, OLD),))
 
     assert bootstrapped_at(effects) is None
     ((_, left_out),) = only(effects, Excluded)
     assert isinstance(left_out, Excluded)
-    assert f"start this node with --join {C.address}" in left_out.text
+    assert f'start this node with join="{C.address}"' in left_out.text
 
 
 def test_unsolicited_member_does_not_stop_the_node() -> None:
@@ -187,7 +188,7 @@ HERE = (AddressProbed(A.address, A), AddressProbed(B.address, B))
 
 
 def test_smallest_name_bootstraps_first() -> None:
-    """The other nodes stop and suggest `--join`."""
+    """The other nodes stop and suggest `join`."""
     first, second = single_node_protocol(A, A, B), single_node_protocol(B, A, B)
 
     effects = effects_of(first, until=PEER_TIMEOUT_NS, answers=HERE, notices=(notice(B, A),))
@@ -198,7 +199,7 @@ def test_smallest_name_bootstraps_first() -> None:
 
     formed = (AddressProbed(A.address, A, OLD),)
     effects = effects_of(second, now=11 * SECOND, until=11 * SECOND, answers=formed)
-    assert f"start this node with --join {A.address}" in str(only(effects, Excluded))
+    assert f'start this node with join="{A.address}"' in str(only(effects, Excluded))
 
 
 @pytest.mark.parametrize(
@@ -237,7 +238,7 @@ def test_node_that_yields_does_not_bootstrap() -> None:
 
 
 def test_node_stops_waiting_for_a_silent_rival() -> None:
-    """This also holds for a rival that is not in `--peers`."""
+    """This also holds for a rival that is not in `peers`."""
     node = single_node_protocol(B)
 
     effects = effects_of(node, notice(A), until=10 * SECOND)
@@ -271,7 +272,7 @@ def test_node_that_expects_several_members_is_not_a_rival() -> None:
 
 
 def following_protocol(me: Member, *peers: str, promise: bytes | None = None) -> BootstrapProtocol:
-    alone = SingleNodeBootstrap(me, peers, follows_peers=True)
+    alone = SingleNodeBootstrap(me, peers, follows_peers=True, needs_peers=peers != (me.address,))
     return BootstrapProtocol(member=me, expect=1, promise=promise, new_cluster_id=lambda: b"n" * 16, single_node=alone)
 
 
@@ -283,6 +284,30 @@ def test_node_without_expect_joins_a_cluster_at_any_address_of_a_name() -> None:
     effects = effects_of(following_protocol(A, "all:7420"), resolved, until=10 * SECOND, answers=answers)
 
     assert {effect for _, effect in only(effects, JoinCluster, SavePromise)} == {JoinCluster(OLD, MemberRole.JOINING)}
+
+
+@pytest.mark.parametrize(
+    ("peers", "answers", "notices", "awaited"),
+    [
+        ((B.address,), (), (), f"a reply from {B.address},"),
+        ((B.address, C.address), (AddressProbed(B.address, B, is_joining=True),), (), f"a reply from {C.address},"),
+        ((B.address, C.address), (AddressProbed(B.address, B),), (notice(B, A, follows=True),), C.address),
+        (("all:7420",), (AddressProbed("all:7420", A),), (), "another node"),
+    ],
+    ids=["silent", "one only joins", "one follows", "a name that lists only itself"],
+)
+def test_node_without_expect_waits_for_all_its_peers(peers, answers, notices, awaited) -> None:
+    node = following_protocol(A, *peers)
+
+    effects = effects_of(node, until=20 * SECOND, answers=answers, notices=notices)
+
+    assert bootstrapped_at(effects) is None
+    assert awaited in node.describe_obstacle(20 * SECOND)
+    assert "expect=1" in node.describe_obstacle(20 * SECOND)
+
+
+def test_node_that_names_only_itself_has_no_peer_to_wait_for() -> None:
+    assert bootstrapped_at(effects_of(following_protocol(A, A.address), until=PEER_TIMEOUT_NS))
 
 
 def test_node_without_expect_does_not_choose_between_clusters() -> None:
@@ -330,15 +355,18 @@ def test_node_without_expect_holds_back_a_lone_node_while_it_stores_its_cluster(
 def test_node_without_expect_bootstraps_for_a_peer_with_autopilot() -> None:
     """That peer joins the new cluster, so the two need not wait for a third node."""
     node, seen = following_protocol(A, B.address), PeerSeen(B, is_joining=True)
+    answers = (AddressProbed(B.address, B, is_joining=True),)
 
-    assert bootstrapped_at(effects_of(node, seen, until=PEER_TIMEOUT_NS, notices=(notice(B, expect=3),)))
+    assert bootstrapped_at(
+        effects_of(node, seen, until=PEER_TIMEOUT_NS, answers=answers, notices=(notice(B, expect=3),))
+    )
 
 
 # ------------------------------------------------------------------ stale identity
 
 
 def test_node_with_lost_disk_does_not_bootstrap() -> None:
-    """It refuses requests and suggests `--join` or `--take-over`, until the old cluster stops dialling it."""
+    """It refuses requests and suggests `join` or `take_over`, until the old cluster stops dialling it."""
     node = single_node_protocol(B)
 
     effects = effects_of(node, DialedAs(PREVIOUS_MEMBER.id, A, OLD), until=DIAL_EXPIRY_NS + SECOND)
@@ -346,8 +374,8 @@ def test_node_with_lost_disk_does_not_bootstrap() -> None:
     (began, refusal), (ended, taken) = only(effects, RefuseRequests)
     assert isinstance(refusal, RefuseRequests)
     assert refusal.reason is not None
-    assert f"--join {A.address}" in refusal.reason
-    assert "--take-over" in refusal.reason
+    assert f'join="{A.address}"' in refusal.reason
+    assert "take_over=True" in refusal.reason
     assert (began, taken) == (0, RefuseRequests(None))
     assert DIAL_EXPIRY_NS < ended == bootstrapped_at(effects)
 
@@ -448,9 +476,8 @@ class World:
         self._due: list[tuple[int, int, Callable[[], None]]] = []
         self._numbers = count()
         self._lost: dict[tuple[str, str, type], bool] = {}
-        # A node without expect forms a cluster of one if no peer answers, so nodes that expect several start first.
         for node in self.nodes.values():
-            delay = 0 if (node.expect or 1) > 1 else random.choice((0, SECOND, 5 * SECOND))
+            delay = random.choice((0, SECOND, 5 * SECOND if node.expect == 1 else 12 * SECOND))
             self.after(delay, lambda node=node: self.start(node))
 
     def after(self, most: int, act: Callable[[], None]) -> None:
@@ -471,7 +498,9 @@ class World:
                 expect=node.expect or 1,
                 promise=node.promise,
                 new_cluster_id=lambda: self.random.randbytes(16),
-                single_node=SingleNodeBootstrap(node.me, self.nodes, follows_peers=node.expect is None),
+                single_node=SingleNodeBootstrap(
+                    node.me, self.nodes, follows_peers=not node.expect, needs_peers=not node.expect
+                ),
             )
             self.step(node, AddressesResolved(tuple(self.nodes)))
             for seed in self.nodes.values():
@@ -530,7 +559,7 @@ class World:
             if target.protocol is not None and target is not node:
                 self.step(target, PeerSeen(node.me, node.cluster_info and node.cluster_info.cluster_id))
             answered = AddressProbed(
-                target.me.address, there, target.cluster_info and target.cluster_info.cluster_id, "it is down"
+                target.me.address, there, target.cluster_info and target.cluster_info.cluster_id, failure="it is down"
             )
             self.after(DELAY_NS, lambda: node.run == run and self.step(node, answered))
 
@@ -553,7 +582,7 @@ class World:
 @settings(max_examples=40, deadline=None)
 @given(size=st.integers(1, 5), seed=st.integers(0, 2**32), crashes=st.integers(0, 5))
 def test_only_one_of_many_nodes_bootstraps(size: int, seed: int, crashes: int) -> None:
-    """With any start order, message faults and crashes, one cluster forms and all other nodes suggest `--join`."""
+    """With any start order, message faults and crashes, one cluster forms and all other nodes suggest `join`."""
     world = World([1] * size, Random(seed))
     for _ in range(crashes):
         victim = world.random.choice(list(world.nodes.values()))
@@ -564,7 +593,7 @@ def test_only_one_of_many_nodes_bootstraps(size: int, seed: int, crashes: int) -
     assert len(world.founded) == 1
     (first,) = (node for node in world.nodes.values() if node.cluster_info is not None)
     others = [node for node in world.nodes.values() if node is not first]
-    assert all(f"--join {first.me.address}" in node.told for node in others)
+    assert all(f'join="{first.me.address}"' in node.told for node in others)
 
 
 @pytest.mark.slow
@@ -582,9 +611,21 @@ def test_nodes_without_expect_end_in_one_cluster(data: st.DataObject, expect: in
     world.run_for(40 * SECOND)
 
     (cluster_id,) = set(world.founded)
-    assert len(world.founded) == (expect if waiting else 1)
+    assert len(world.founded) == (expect if waiting else following)
     for node in world.nodes.values():
         assert node.expect or node.cluster_info or node.joins == cluster_id
+
+
+@pytest.mark.slow
+@settings(max_examples=10, deadline=None)
+@given(expects=st.permutations([None, None, 1]), seed=st.integers(0, 2**32))
+def test_nodes_without_expect_join_a_lone_node_whatever_its_name(expects: list[int | None], seed: int) -> None:
+    world = World(expects, Random(seed))
+
+    world.run_for(30 * SECOND)
+
+    (cluster_id,) = world.founded
+    assert [node.joins for node in world.nodes.values()] == [None if expect else cluster_id for expect in expects]
 
 
 @pytest.mark.slow
@@ -594,6 +635,6 @@ def test_node_that_adopts_an_expect_still_holds_back_a_lone_node(expects: list[i
     """The lone node has `expect=1`, or is a program of release 0.6 without `expect`."""
     world = World(expects, Random(seed))
 
-    world.run_for(20 * SECOND)
+    world.run_for(30 * SECOND)
 
     assert len(set(world.founded)) == 1

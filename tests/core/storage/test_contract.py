@@ -371,7 +371,7 @@ def test_exhausted_term_is_reported_with_advice(storage: Storage) -> None:
     """Older versions accepted the maximum term from any sender, then crashed on every start when incrementing it."""
     storage.persist([persist_term((1 << 64) - 1)])
 
-    with pytest.raises(CorruptRecord, match=r"term 18446744073709551615.*--join"):
+    with pytest.raises(CorruptRecord, match=r"term 18446744073709551615.*join="):
         storage.recover()
 
 

@@ -78,7 +78,7 @@ async def test_only_one_of_three_nodes_bootstraps(tmp_path: Path, monkeypatch: p
             nursery.start_soon(run, name)
 
     assert ended.pop("a") == "served"
-    assert all(f"start this node with --join {addresses['a']}" in text for text in ended.values())
+    assert all(f'start this node with join="{addresses["a"]}"' in text for text in ended.values())
 
 
 async def test_later_node_with_duplicate_name_stops(tmp_path: Path) -> None:
@@ -109,8 +109,8 @@ async def test_node_with_lost_disk_does_not_bootstrap_a_second_cluster(tmp_path:
 
         async with open_node(again) as node:
             await until(lambda: read_refusal(node), "a refusal")
-            assert f"--join {cluster.configs['n1'].bind}" in read_refusal(node)
-            assert "--take-over" in read_refusal(node)
+            assert f'join="{cluster.configs["n1"].bind}"' in read_refusal(node)
+            assert "take_over=True" in read_refusal(node)
             with pytest.raises(NoLeader, match="refuses all requests"):
                 await node.bucket("b").set(b"k", b"v")
             assert node.status().cluster_id is None
@@ -127,7 +127,7 @@ async def test_node_with_lost_disk_does_not_bootstrap_a_second_cluster(tmp_path:
         async with open_node(attrs.evolve(again, take_over=True)) as node:
             assert await node.bucket("b").get(b"k") == b"v"
 
-        with pytest.raises(WrongCluster, match=f"start this node with --join {cluster.configs['n1'].bind}"):
+        with pytest.raises(WrongCluster, match=f'start this node with join="{cluster.configs["n1"].bind}"'):
             async with open_node(
                 attrs.evolve(again, name="n3", data_dir=tmp_path / "n3", peers=cluster.configs["n1"].bind)
             ):

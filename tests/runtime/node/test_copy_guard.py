@@ -13,6 +13,7 @@ import trio
 from click.testing import CliRunner
 
 from huton._api.open import open_node
+from huton._lmdb.directory import JOURNAL_FILE
 from huton._runtime.node import readiness
 from huton._runtime.node.transport.address_store import AddressStore
 from huton._util.system import files
@@ -83,6 +84,25 @@ async def test_old_copy_waits_for_the_member_with_the_writes(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("needs_file_ids")
+async def test_a_member_whose_journal_was_replaced_is_a_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """rsync skips the log's database if the member has since written only to its journal."""
+    async with local_cluster(tmp_path, 2) as cluster:
+        await cluster.ready()
+        await cluster.stop()
+        await cluster.start("n1")
+        await cluster.stop()
+        shutil.copy2(tmp_path / "n1" / JOURNAL_FILE, tmp_path / "copy")
+        shutil.move(tmp_path / "copy", tmp_path / "n1" / JOURNAL_FILE)
+        assert "is a copy" not in caplog.text
+
+        await cluster.start()
+        await cluster.ready()
+
+        assert caplog.text.count("this data directory is a copy") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("needs_file_ids")
 async def test_status_names_the_copy_while_it_prevents_an_election(tmp_path: Path) -> None:
     """Without that, it would report a lost quorum, and suggest a recovery."""
 
@@ -94,7 +114,7 @@ async def test_status_names_the_copy_while_it_prevents_an_election(tmp_path: Pat
 
         return await until(matching_output, f"{pattern} in the status")
 
-    reason = "waiting for .* n2 is a copy.*--take-over"
+    reason = "waiting for .* n2 is a copy.*take_over=True"
     async with local_cluster(tmp_path, 2) as cluster:
         await cluster.ready()
         await cluster.stop()

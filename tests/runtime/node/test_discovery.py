@@ -220,8 +220,8 @@ async def test_a_node_that_nobody_can_reach_names_its_port(
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"expect": None}, "set expect to the number of voters"),
-        ({"join": "127.0.0.1:1"}, "set peers instead"),
+        ({"expect": None}, "set expect= to the number of voters"),
+        ({"join": "127.0.0.1:1"}, "set peers= instead"),
         ({"cluster_id": "abc"}, "32 hexadecimal digits"),
         ({"cluster_id": "0" * 32, "peers": None}, "set peers or join"),
         ({"insecure": None}, "reachable from other machines"),

@@ -1,27 +1,28 @@
-"""A program that passes ``peers`` without ``expect`` joins them, or is told that it runs alone."""
+"""A program that passes ``peers`` without ``expect`` joins them, and no node with peers writes alone."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import anyio
+import attrs
 import pytest
 
 import huton
-from huton import aio, sync
+from huton import sync
+from huton._runtime.node import readiness
 from huton.config import Config
-from tests.runtime.node.cluster import free_address
+from huton.core.bootstrap.single_node import PEER_TIMEOUT_NS
+from huton.errors import ConfigError, RequestError
+from tests.runtime.node.cluster import free_address, local_cluster
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-ALONE = "is a cluster of one node, and shares no data with its peers"
-
 
 @pytest.mark.anyio
-async def test_programs_complete_and_then_join_the_cluster_of_their_peer(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_programs_complete_and_then_join_the_cluster_of_their_peer(tmp_path: Path) -> None:
     """The peer waits for two more nodes, and three arrive at once."""
     seed = Config(name="seed", data_dir=tmp_path / "seed", bind=(peers := free_address()), peers=peers, expect=3)
     opened = []
@@ -39,38 +40,81 @@ async def test_programs_complete_and_then_join_the_cluster_of_their_peer(
         assert set(opened) == {node.status().cluster_id}
         programs.cancel_scope.cancel()
 
-    assert ALONE not in caplog.text
 
-
-@pytest.mark.parametrize("shared", [False, True])
-def test_every_program_is_told_that_it_runs_alone(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, shared: bool
+@pytest.mark.anyio
+async def test_programs_wait_for_a_late_peer_and_form_one_cluster(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No peer answers at first. After that, the directory is a cluster of one, whatever the settings say."""
-    peer = free_address()
-    settings = {"name": "a", "bind": free_address(), "peers": peer, "shared": shared}
+    monkeypatch.setattr(readiness, "LOG_INTERVAL_NS", PEER_TIMEOUT_NS + 500_000_000)
+    addresses, voters = {name: free_address() for name in "abc"}, []
 
-    async def reopen(module, **more) -> None:
-        async with module.open(tmp_path, **settings, **more):
-            pass
+    async def program(name: str) -> None:
+        settings = {"name": name, "bind": addresses[name], "peers": list(addresses.values()), "shared": False}
+        async with huton.open(tmp_path / name, **settings) as node:
+            voters.append([member.name for member in node.members() if member.part == "voter"])
+            await anyio.sleep_forever()
 
-    with sync.open(tmp_path, **settings) as node:
-        assert caplog.text.count(f"{ALONE} ({peer}) until they join it") == 1
-        if not shared:
-            node.close()
-        anyio.run(reopen, huton, backend="trio")
-        anyio.run(lambda: reopen(aio, expect=3))
-        assert caplog.text.count(ALONE) == 3
-        anyio.run(lambda: reopen(aio, expect=1))
-        assert caplog.text.count(ALONE) == 3
+    async with anyio.create_task_group() as programs:
+        programs.start_soon(program, "a")
+        programs.start_soon(program, "b")
+        await until(lambda: f"waiting for a reply from {addresses['c']}" in caplog.text, "the reason for the wait")
+        assert not voters
+        programs.start_soon(program, "c")
+        await until(lambda: len(voters) == 3, "all programs to open")
+        programs.cancel_scope.cancel()
+
+    assert voters == [["a", "b", "c"]] * 3
+
+
+@pytest.mark.parametrize(("shared", "is_running"), [(False, False), (True, False), (True, True)])
+def test_a_cluster_of_one_refuses_settings_that_ask_for_more(tmp_path: Path, shared: bool, is_running: bool) -> None:
+    """That includes a program whose node another one has started. The data stays, and ``expect=1`` opens it."""
+    peer, own = free_address(), {"name": "a", "bind": free_address(), "shared": shared, "take_over": True}
+    with sync.open(tmp_path, **own, expect=1) as node:
+        node.bucket("orders").set("1", b"paid")
+
+    with sync.open(tmp_path, **own, expect=1, peers=peer) if is_running else nullcontext():
+        for name, more in {
+            "expect": {"expect": 3, "peers": peer},
+            "peers": {"peers": peer},
+            "join": {"join": peer},
+        }.items():
+            with pytest.raises(ConfigError, match=f"^{name}: .* cluster of one .*autopilot=True.*expect=1"):
+                sync.open(tmp_path, **own, **more)
+
+        for more in (
+            {"expect": 1, "peers": peer},
+            {"expect": 3, "peers": peer, "autopilot": True},
+            {"peers": own["bind"]},
+        ):
+            with sync.open(tmp_path, **own, **more) as node:
+                assert node.bucket("orders").get("1") == b"paid"
 
 
 @pytest.mark.anyio
-async def test_open_node_warns_if_its_directory_is_a_cluster_of_one(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The agent starts its node in the same way."""
-    async with huton.open(tmp_path, name="a", shared=False):
-        pass
-    async with huton.open_node(Config(name="a", data_dir=tmp_path, bind=free_address(), join=free_address())):
-        assert ALONE in caplog.text
+async def test_a_member_that_has_joined_restarts_after_the_others_are_removed(tmp_path: Path) -> None:
+    """That is how a single node moves to another machine. Only ``expect`` asks for more members."""
+    async with local_cluster(tmp_path, 1) as cluster:
+        first = cluster.configs["n1"]
+        joiner = attrs.evolve(first, name="n2", data_dir=tmp_path / "n2", bind=free_address(), peers=())
+        cluster.configs["n2"] = attrs.evolve(joiner, expect=None, join=first.bind)
+        await cluster.start("n2")
+        await cluster.ready()
+        node = cluster.node("n2")
+        await until(lambda: [member.part for member in node.members()] == ["voter"] * 2, "two voters")
+
+        async def remove_first() -> bool:
+            await node.remove_member("n1")
+            return True
+
+        await until(remove_first, "the removal", ignoring=RequestError)
+        await until(lambda: len(node.members()) == 1, "one member")
+        await cluster.stop()
+
+        await cluster.start("n2")
+        await cluster.ready()
+        await cluster.stop()
+
+        with pytest.raises(ConfigError, match="ask for 2 members"):
+            async with huton.open_node(attrs.evolve(joiner, expect=2, peers=first.bind)):
+                pass

@@ -73,7 +73,7 @@ async def test_removed_member_stops_with_an_error(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         add_joining_node(cluster, "n4", "n1")
-        with pytest.raises(MemberRemoved, match=r"n4 was removed from its cluster.*--join"):
+        with pytest.raises(MemberRemoved, match=r"n4 was removed from its cluster.*join="):
             async with open_node(cluster.configs["n4"]) as node:
                 await node.wait_ready()
                 await until(lambda: member_roles(cluster, "n1").get("n4") == "voter", "a vote")
@@ -115,7 +115,7 @@ async def test_member_with_wiped_disk_rejoins_under_its_name(tmp_path: Path) -> 
         shutil.rmtree(tmp_path / "n3")
         (former,) = [one.incarnation for one in cluster.node("n1").members() if one.name == "n3"]
 
-        with pytest.raises(NameTaken, match=r"is taken.*--join"):
+        with pytest.raises(NameTaken, match=r"is taken.*join="):
             async with open_node(cluster.configs["n3"]):
                 await trio.sleep_forever()
 
@@ -324,7 +324,7 @@ async def test_a_transfer_waits_until_the_target_is_eligible(tmp_path: Path, mon
     ("settings", "message"),
     [
         ({"expect": 3, "join": "127.0.0.1:1"}, "join, expect: "),
-        ({"learner": True}, "set join too"),
+        ({"learner": True}, "set join= too"),
         ({"join": "there"}, "join: 'there' is not host:port"),
     ],
 )

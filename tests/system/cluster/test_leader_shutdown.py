@@ -223,7 +223,7 @@ def test_member_with_lost_data_directory_is_refused(tmp_path: Path, seeds: str) 
 
         error_text = run_until_refused(victim)
         assert error_text.startswith("Error: the name 'a' is taken: ")
-        for part in ("another incarnation", "start the member with it", "with --join"):
+        for part in ("another incarnation", "start the member with it", "with --autopilot or --join"):
             assert part in error_text
         ready(survivors)
         survivors[0].client.set("0", b"key/2", b"v")

@@ -97,6 +97,7 @@ def test_each_data_directory_can_be_recovered_after_sigkill(tmp_path: Path) -> N
             missing.append(acknowledged - recovered)
         assert set() in missing
 
+        children[0].expect = 1
         children[0].start()
         children[0].wait_ready(DEADLINE_S)
         assert children[0].client.get("load", writers[0].acknowledged[0]) == b"x"

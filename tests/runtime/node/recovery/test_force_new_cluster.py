@@ -82,6 +82,7 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
         await cluster.stop()
 
         assert recover(tmp_path / "n2") == []
+        cluster.configs["n2"] = attrs.evolve(cluster.configs["n2"], expect=1)
         await cluster.start("n2")
         await cluster.ready()
         node = cluster.node("n2")
@@ -98,7 +99,7 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
         for name in ("n1", "n3"):
             with pytest.RaisesGroup(OutdatedCopy, flatten_subgroups=True, allow_unwrapped=True) as told:
                 await run_until_exit(cluster.configs[name])
-            assert f"--join {cluster.configs['n2'].bind}" in repr(told.value)
+            assert f'join="{cluster.configs["n2"].bind}"' in repr(told.value)
         # The old members' dials must not make the new cluster refuse requests.
         await node.bucket("c").set(b"k", b"newer")
         joins = attrs.evolve(cluster.configs["n1"], data_dir=tmp_path / "new", expect=None, join=node.address)
