@@ -95,7 +95,9 @@ def test_setting_of_a_later_program_applies_or_is_reported(name, occupied, caplo
     with nullcontext() if isinstance(outcome, str) else pytest.raises(outcome):
         huton.sync.open(occupied, **make_settings(name)).close()
 
-    assert any(message.startswith(f"{name}: ") for message in caplog.messages) == (outcome == "told")
+    # A program that wants to join is told too, before it learns that the node is a cluster of one.
+    is_told = outcome == "told" or name in ("join", "learner")
+    assert any(message.startswith(f"{name}: ") for message in caplog.messages) == is_told
 
 
 @pytest.mark.slow
