@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import attrs
 
+from huton._runtime.node.directory_check import describe_wanted_members
 from huton._runtime.shared.deployments import ON_START, Deployment
 from huton._util.object_url import parse_object_url
 from huton._util.security.tls import Tls, load_tls, source_of
@@ -160,6 +161,7 @@ def describe_node(config: Config, restore: str, *, is_unused: bool) -> dict[str,
         is_unused: whether a restore on start would replace the node's data, because it has never taken a write.
     """
     flags = {"take_over": json.dumps(config.take_over), "is_unused": json.dumps(is_unused)}
+    flags["wanted_members"] = describe_wanted_members(config)
     return describe_settings(config) | describe_inherited(config) | flags | {"restore": restore}
 
 

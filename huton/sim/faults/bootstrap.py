@@ -149,9 +149,6 @@ class BootstrapRun:
     def _unfinished(self) -> list[str]:
         """Return the addresses of the nodes that must still join or form a cluster."""
         left = [node for node in self.nodes.values() if not isinstance(node.process, BootstrapResponder)]
-        # Nodes that a cluster has left out keep waiting while they see each other, because more nodes may follow.
-        if 1 < len(left) < self.expect and all(_is_uncommitted(node) for node in left):
-            return []
         return [node.member.address for node in left]
 
     # ------------------------------------------------------------------ time and chance
@@ -328,10 +325,6 @@ class BootstrapRun:
             if proposer != node.member.id and node.proposal in _commitments(self.nodes[proposer]):
                 return f"withdraws its promise although {proposer} has not aborted the proposal"
         return ""
-
-
-def _is_uncommitted(node: BootstrapNode) -> bool:
-    return not node.joins and node.promise is None and node.cluster_info is None and node.write is None
 
 
 def _commitments(node: BootstrapNode) -> tuple[ClusterInfo | None, ...]:
