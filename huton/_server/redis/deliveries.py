@@ -1,8 +1,8 @@
 """Track popped elements until their reply is sent, and put back the elements that do not reach their client.
 
-A broker also gives each pop a receipt (``huton.core.kv.receipts``), so that the elements return even if this node
-fails. It holds the receipt for most of its TTL, because Celery records a popped job with a further write, and drops the
-job if that write fails.
+A blocking pop also has a receipt (``huton.core.kv.receipts``), so that its elements return even if this node fails. The
+node confirms the receipt as soon as it has sent the reply. A broker gives every pop a receipt, and holds it for most of
+its TTL, because Celery records a popped job with a further write, and drops the job if that write fails.
 """
 
 from __future__ import annotations
@@ -34,11 +34,22 @@ HOLD_TENTHS: Final = 6
 The rest of the TTL lets the confirmation outlast a leader failover.
 """
 
+SLOW_TENTHS: Final = 2
+"""A pop, or the sending of its reply, is slow after this many tenths of a receipt's TTL (2 s).
+
+If both take nearly that long, the confirmation still has over half of the TTL.
+"""
+
 RETRY_NS: Final = 250_000_000
 """The delay before a write that the cluster has refused for now is submitted again."""
 
 CallLater = Callable[[int, Callable[[], object]], Callable[[], object]]
 """A function that calls a callback after a delay in nanoseconds. It returns a function that cancels the call."""
+
+
+def slow_after_ns() -> int:
+    """Return ``SLOW_TENTHS`` as a duration."""
+    return SLOW_TENTHS * receipts.RECEIPT_TTL_NS // 10
 
 
 @attrs.frozen
@@ -73,7 +84,13 @@ class Deliveries:
         self._held: dict[bytes, None] = {}
         self._newly_held: list[bytes] = []  # These share the next timer.
         self._unconfirmed: list[bytes] = []
+        self._running_writes = 0
         self.abandoned_count = 0
+
+    @property
+    def is_settling(self) -> bool:
+        """Whether a confirmation or a put-back has yet to be written. Receipts that are held do not count."""
+        return bool(self._unconfirmed or self._running_writes)
 
     def add_receipt(self, call: Call) -> PopWithReceipt:
         """Return the command that runs the pop *call* with a new receipt."""
@@ -92,9 +109,13 @@ class Deliveries:
         for receipt in sent:
             if receipt in self._held:
                 del self._held[receipt]
-                self._unconfirmed.append(receipt)
-                if len(self._unconfirmed) == 1:
-                    self._call_later(CONFIRM_DELAY_NS, self._send_confirmations)
+                self.delete_receipt(receipt)
+
+    def delete_receipt(self, receipt: bytes) -> None:
+        """Delete *receipt* with the next batch of confirmations."""
+        self._unconfirmed.append(receipt)
+        if len(self._unconfirmed) == 1:
+            self._call_later(CONFIRM_DELAY_NS, self._send_confirmations)
 
     def abandon_held(self) -> None:
         """Let the held receipts expire, because a client has seen an outage and may have dropped its elements."""
@@ -114,6 +135,10 @@ class Deliveries:
         else:
             self._start_writes([PutBack(delivery.bucket, part) for part in delivery.popped.split()])
 
+    async def return_receipt(self, receipt: bytes) -> None:
+        """Return the elements of *receipt* to their key, and wait until they are there."""
+        await self._write(SettleReceipts((), receipt))
+
     async def _confirm_after_hold(self) -> None:
         tenth = receipts.RECEIPT_TTL_NS // 10
         await self._sleep(tenth)
@@ -132,8 +157,12 @@ class Deliveries:
 
     def _start_writes(self, commands: list[Command]) -> None:
         async def write_all() -> None:
-            for command in commands:
-                await self._write(command)
+            self._running_writes += 1
+            try:
+                for command in commands:
+                    await self._write(command)
+            finally:
+                self._running_writes -= 1
 
         call_when_done(write_all(), _ignore)
 

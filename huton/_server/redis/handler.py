@@ -10,6 +10,7 @@ from huton._server.redis.command_spec import BlockingCommand
 from huton._server.redis.commands.slowlog import record_if_slow
 from huton._server.redis.commands.transactions import TURN_COMMANDS
 from huton._server.redis.connection import CommandRun, RedisConnection
+from huton._server.redis.deliveries import slow_after_ns
 from huton._server.redis.fast_path import FastPath
 from huton._server.redis.pipeline import OrderedRunner, execute_run
 from huton._server.redis.resp import OK, Reply
@@ -55,6 +56,8 @@ async def _command_loop(
                 if session.closing:
                     return False
             await _finish_run(connection, run, await execute_run(session, run, in_order))
+            if session.unsent_pops and isinstance(run[0][0], BlockingCommand):
+                break  # Send the reply now. Its receipt could expire during the rest of the pipeline.
         if connection.protocol_error is not None:
             session.warn("Redis protocol error", connection.protocol_error)
         replies = connection.pop_output()
@@ -89,6 +92,13 @@ async def _send_with_pops(session: RedisSession, transport: RedisTransport, repl
     """Send *replies*, which may contain popped elements. A write to a client that has gone would seem to succeed."""
     if session.unsent_pops and transport.has_hung_up():
         session.closing = True
-    else:
+        return
+    server, cancel_timer = session.server, None
+    if session.unsent_pops and not server.is_broker:
+        cancel_timer = server.call_later(slow_after_ns(), session.drop_unsent_receipts)
+    try:
         await transport.send(replies)
-        session.confirm_sent()
+    finally:
+        if cancel_timer is not None:
+            cancel_timer()
+    session.confirm_sent()

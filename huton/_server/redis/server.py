@@ -39,6 +39,11 @@ from huton.config import Address
 CONNECTIONS_MAX: Final = 1_024
 """Maximum number of client connections. Further clients get an error and are disconnected."""
 
+SETTLE_TIMEOUT_NS: Final = 6_000_000_000
+"""How long a stopping server waits until its last pops are confirmed or put back."""
+
+SETTLE_POLL_NS: Final = 5_000_000
+
 
 async def serve_resp(
     context: ServerContext,
@@ -48,6 +53,7 @@ async def serve_resp(
     tls: ssl.SSLContext | None = None,
     password: str | None = None,
     broker: bool = False,
+    at_most_once_pops: bool = False,
     advertise: Address | None = None,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -57,6 +63,7 @@ async def serve_resp(
         tls: the TLS context for client connections, if any.
         password: the password that clients must first send with AUTH, if any.
         broker: whether to behave as a broker for task queues; see docs/guide/redis.md.
+        at_most_once_pops: whether a blocking pop loses its element if the node fails, instead of repeating it.
         advertise: the address to name to Sentinel clients, if not *address*.
         task_status: receives the bound address, with the actual port.
 
@@ -77,6 +84,7 @@ async def serve_resp(
         credentials=context.credentials,
         call_later=timers.call_later,
         is_broker=broker,
+        pops_at_most_once=at_most_once_pops,
         runner=ReactorRunner(),
         read_usage=read_process_usage,
     )
@@ -106,21 +114,33 @@ async def serve_resp(
             await close_gracefully(stream)
 
     with closing(timers), on_long_work(keep_alives.send_if_due):
-        await listen(
-            env,
-            address,
-            handle,
-            tls=tls,
-            certificates=context.certificates,
-            stats=stats,
-            warning_log=context.warning_log,
-            connections_max=CONNECTIONS_MAX,
-            refusal=b"-ERR max number of clients reached\r\n",
-            # Without a password, a pooled connection may legitimately stay idle before its first command.
-            auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
-            task_status=task_status,
-            on_bound=discovery.start,
-        )
+        try:
+            await listen(
+                env,
+                address,
+                handle,
+                tls=tls,
+                certificates=context.certificates,
+                stats=stats,
+                warning_log=context.warning_log,
+                connections_max=CONNECTIONS_MAX,
+                refusal=b"-ERR max number of clients reached\r\n",
+                # Without a password, a pooled connection may legitimately stay idle before its first command.
+                auth_timeout_s=AUTH_TIMEOUT_S if server.requires_auth else inf,
+                task_status=task_status,
+                on_bound=discovery.start,
+            )
+        finally:
+            await _settle_pops(server, context)
+
+
+async def _settle_pops(server: ServerState, context: ServerContext) -> None:
+    """Wait for the last confirmations, even after a cancellation, so that a clean stop repeats no pop."""
+    clock = server.clock
+    deadline = clock.now() + SETTLE_TIMEOUT_NS
+    with trio.CancelScope(shield=True):
+        while server.deliveries.is_settling and context.is_in_contact() and clock.now() < deadline:
+            await clock.sleep_until(clock.now() + SETTLE_POLL_NS)
 
 
 def _notify_subscribers(server: ServerState, channel: bytes, describe: Callable[[str], bytes]) -> None:

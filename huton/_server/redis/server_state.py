@@ -165,7 +165,8 @@ class ServerState:
         blocked: the clients that are in a blocking command, by client id.
         deliveries: puts back popped elements that do not reach their client.
         discovery: answers Sentinel clients, if the server listens on an address.
-        is_broker: whether pops are at-least-once, and an outage looks like a connection error to clients.
+        is_broker: whether all pops are at-least-once, and an outage looks like a connection error to clients.
+        pops_at_most_once: whether blocking pops have no receipts. It is never true on a broker.
         runner: runs the reads and other computations that may be long.
         read_usage: returns the memory and the CPU time of the process.
         hits, misses: how many keys the read commands have found, and not found.
@@ -184,6 +185,7 @@ class ServerState:
         credentials: Credentials | None = None,
         call_later: CallLater = _no_timers,
         is_broker: bool = False,
+        pops_at_most_once: bool = False,
         runner: DirectRunner | None = None,
         read_usage: Callable[[], ProcessUsage] = ProcessUsage,
     ) -> None:
@@ -203,6 +205,7 @@ class ServerState:
         self.deliveries = Deliveries(backend, call_later, self.random_bits)
         self.discovery: Discovery | None = None
         self.is_broker = is_broker
+        self.pops_at_most_once = pops_at_most_once
         self.runner = runner or DirectRunner()
         self.started_ns = env.clock.now()
         self.stats = stats

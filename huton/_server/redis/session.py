@@ -50,7 +50,7 @@ class RedisSession:
         messages: encoded push messages that have not been sent yet.
         wake: wakes the connection handler so that it sends the push messages.
         unsent_pops: the popped elements whose replies have not been sent yet.
-        sent_receipts: the receipts of the pops whose replies were sent since the last pop began.
+        sent_receipts: on a broker, the receipts of the pops whose replies were sent since the last pop began.
         transport: the connection's transport, while its handler is running.
         queue: the (implementation, command) pairs queued since MULTI, or None outside a transaction. This and the next
             three attributes are managed by ``huton._server.redis.commands.transactions``.
@@ -126,9 +126,22 @@ class RedisSession:
     def confirm_sent(self) -> None:
         """Record that the replies to all pops so far have been sent."""
         while self.unsent_pops:
-            if (receipt := self.unsent_pops.pop().receipt) is not None:
+            receipt = self.unsent_pops.pop().receipt
+            if receipt is not None and self.server.is_broker:
                 self.server.deliveries.hold(receipt)
                 self.sent_receipts.append(receipt)
+            elif receipt is not None:
+                self.server.deliveries.delete_receipt(receipt)
+
+    def drop_unsent_receipts(self) -> None:
+        """Delete the receipts of replies that the client reads slowly, because they would expire and repeat the pops.
+
+        The elements are still put back if the connection breaks.
+        """
+        for position, delivery in enumerate(self.unsent_pops):
+            if delivery.receipt is not None:
+                self.server.deliveries.delete_receipt(delivery.receipt)
+                self.unsent_pops[position] = Delivery(delivery.bucket, delivery.popped, None)
 
     def confirm_earlier_pops(self) -> None:
         """Record that the client pops again, which shows that it has accepted the earlier elements."""

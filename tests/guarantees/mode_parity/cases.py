@@ -57,6 +57,7 @@ SETTING_CASES = {
     "resp": Setting(PEER),
     "resp_advertise": Setting(PEER),
     "broker": Setting(True),
+    "at_most_once_pops": Setting(True),
     "http": Setting(PEER),
     "http_hosts": Setting("shop.test"),
     "cluster_key": Setting(KEY, MEMBER),

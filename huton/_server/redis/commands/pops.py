@@ -2,8 +2,8 @@
 
 A blocking pop joins the node's queue for its keys (``huton._runtime.backend.waiting.waiters``). Whenever it has a turn,
 it submits the command's function in ``huton.core.kv.values.pops``, which does not wait. Meanwhile the connection reads
-from its socket, so that it notices a client that hangs up. On a broker, every pop has a receipt
-(``huton.core.kv.receipts``).
+from its socket, so that it notices a client that hangs up. A blocking pop has a receipt (``huton.core.kv.receipts``),
+unless the server pops at most once. On a broker, every pop has one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from huton._runtime.eventloop.coroutines import call_when_done
 from huton._server.redis.blocked import BlockedClient
 from huton._server.redis.calls import make_call, submit_call
 from huton._server.redis.command_spec import COMMANDS, BlockingCommand, CommandSpec, WriteCommand
-from huton._server.redis.deliveries import Delivery
+from huton._server.redis.deliveries import Delivery, slow_after_ns
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
 from huton.core.kv.commands import decode_result, encode_command
@@ -45,7 +45,7 @@ async def plain_pop(session: RedisSession, command: Command) -> Reply:
 
 def _make_pop(session: RedisSession, command: Command) -> Call:
     call = make_call(session, command)
-    return session.server.deliveries.add_receipt(call) if session.server.is_broker else call
+    return call if session.server.pops_at_most_once else session.server.deliveries.add_receipt(call)
 
 
 async def blocking_pop(session: RedisSession, command: Command) -> Reply:
@@ -58,23 +58,36 @@ async def blocking_pop(session: RedisSession, command: Command) -> Reply:
 
 
 async def _pop_in_turn(session: RedisSession, waiter: Waiter, command: Command) -> Reply:
+    undo_if_slow = True
     while await waiter.wait_for_turn():
         is_last = waiter.is_expired
+        attempt = _Attempt(session, waiter, command, undo_if_slow=undo_if_slow)
         try:
-            reply = await _Attempt(session, waiter, command).run()
+            reply = await attempt.run()
         except Overtaken:
             continue
         if reply is not None:
             return reply
-        if is_last:
+        if attempt.was_undone:
+            undo_if_slow = False  # A node on which every pop is slow must still deliver.
+        elif is_last:
             break
     return NULL_ARRAY
 
 
 class _Attempt:
-    """One write that tries to pop. If the client stops waiting first, the write's elements are put back."""
+    """One write that tries to pop. If the client stops waiting first, the write's elements are put back.
 
-    def __init__(self, session: RedisSession, waiter: Waiter, command: Command) -> None:
+    With *undo_if_slow*, they are also put back if the write was slow. Their receipt could otherwise expire before its
+    confirmation, and they would be delivered twice.
+
+    Attributes:
+        was_undone: whether the elements were put back for that reason.
+    """
+
+    def __init__(self, session: RedisSession, waiter: Waiter, command: Command, *, undo_if_slow: bool) -> None:
+        self.was_undone = False
+        self._undo_if_slow = undo_if_slow
         self._session = session
         self._waiter = waiter
         self._call = _make_pop(session, command)
@@ -102,6 +115,7 @@ class _Attempt:
 
     async def _submit(self) -> Reply:
         session, call = self._session, self._call
+        slow_at = session.server.clock.now() + slow_after_ns()
         # An unknown outcome could hide a popped element, so the write is retried until its outcome is known.
         result = decode_result(await session.backend.submit(RetriedCommand(partial(encode_command, call))))
         assert isinstance(result, CallResult)
@@ -111,6 +125,10 @@ class _Attempt:
             return None
         if self._is_abandoned or self._waiter.is_closed:
             session.server.deliveries.put_back(delivery)
+            return None
+        if self._undo_if_slow and delivery.receipt is not None and session.server.clock.now() > slow_at:
+            await session.server.deliveries.return_receipt(delivery.receipt)
+            self.was_undone = True
             return None
         session.unsent_pops.append(delivery)
         return reply
