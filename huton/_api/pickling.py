@@ -45,6 +45,7 @@ from huton._api.transactions import Transaction
 from huton._api.views import View
 from huton._api.watch import Watch
 from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.node.port_secrets import connect_token
 from huton._runtime.rpc.client_config import ClientConfig
 from huton.config import NO_ADDRESS, Config, DirectoryConfig
 from huton.core.kv.entry import CollectionEntry
@@ -152,7 +153,7 @@ def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHan
     else:
         if config.autopilot:  # The receiver may outlive all current members.
             addresses = (*addresses, *[str(peer) for peer in config.peers if peer.needs_lookup])
-        needs_token = config.client_token is not None or config.credentials_file is not None
+        needs_token = connect_token(config) is not None or config.credentials_file is not None
     return NodeHandle(
         cluster_id,
         timeout_s,

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from huton._runtime.node.port_secrets import connect_token, refuses_members
 from huton._util.system.loggers import get_logger
 from huton.config import Address, Config
 
@@ -20,13 +21,11 @@ class PortExposure:
         description: the port's purpose and address, for the log.
         address: the address that the agent listens on.
         credentials: the credentials that the port requires; empty if it has no authentication.
-        securing_options: the command line options that would enable authentication.
     """
 
     description: str
     address: Address
     credentials: tuple[str, ...]
-    securing_options: str
 
     def __str__(self) -> str:
         if self.credentials:
@@ -44,28 +43,18 @@ def peer_port_exposure(config: Config, address: Address) -> PortExposure:
     if config.peer_secret is not None:
         credentials.append("the peer secret")
     description = f"peers are served at {address}"
-    if config.allow_members:
+    if refuses_members(config):
+        description = f"no other node can join without a secret for members; huton.connect is served at {address}"
+        credentials = ["a certificate"] if config.tls is not None else []
+        if config.credentials_file is not None or connect_token(config) is not None:
+            kind = "the token" if config.client_token else "the password"
+            credentials.append("a named credential" if connect_token(config) is None else kind)
+    elif config.allow_members:
         description += f" (allowed members: {', '.join(config.allow_members)})"
-    return PortExposure(
-        description,
-        address,
-        tuple(credentials),
-        "--cluster-key-file, --peer-secret-file, or --tls-cert, --tls-key and --tls-ca",
-    )
+    return PortExposure(description, address, tuple(credentials))
 
 
 def log_port_exposures(exposures: Sequence[PortExposure]) -> None:
-    """Log one line for each port.
-
-    A port without authentication is logged as a warning if another port does require authentication.
-    """
-    any_secured = any(exposure.credentials for exposure in exposures)
+    """Log one line for each port."""
     for exposure in exposures:
-        if any_secured and not exposure.credentials:
-            log.warning(
-                "%s, although another port requires authentication: secure it with %s",
-                exposure,
-                exposure.securing_options,
-            )
-        else:
-            log.info("%s", exposure)
+        log.info("%s", exposure)

@@ -33,13 +33,14 @@ class ListenAddresses:
         admin_token: the bearer token for membership and leadership changes; see ``serve_http``.
         has_credentials: whether the node has named credentials, which secure both ports.
         has_cluster_key: whether the node has a cluster key, which certifies non-loopback ports if *tls* is None.
-        broker: whether the Redis server behaves as a broker for task queues; see ``serve_resp``.
+        common_secret: what a port requires if *password* or *token* is None; see ``huton._runtime.node.port_secrets``.
+        broker, at_most_once_pops: see ``serve_resp``.
         resp_advertise: the address that the Redis server names to Sentinel clients, if not *resp*.
         http_hosts: additional host names that HTTP clients may use for the node; see ``serve_http``.
         insecure: allow non-loopback addresses without TLS or authentication.
 
     Raises:
-        ConfigError: a non-loopback address lacks TLS or authentication.
+        ConfigError: a non-loopback address lacks TLS or authentication, or two settings conflict.
     """
 
     resp: Address | None
@@ -52,7 +53,9 @@ class ListenAddresses:
     http_hosts: tuple[str, ...] = ()
     plain: tuple[str, ...] = ()
     has_credentials: bool = False
+    common_secret: str | None = None
     broker: bool = False
+    at_most_once_pops: bool = False
     has_cluster_key: bool = False
     resp_advertise: Address | None = None
 
@@ -70,24 +73,25 @@ class ListenAddresses:
     def allows_dns_rebinding(self) -> bool:
         """Whether a web page could reach the HTTP port through DNS rebinding; see ``huton._server.http.auth``."""
         has_tls = self.tls_for("http") or self.uses_cluster_key("http")
-        unlocked = not has_tls and self.token is None and not self.http_hosts
+        unlocked = not has_tls and self.token is None and not self.http_hosts and not self.common_secret
         return self.http is not None and not self.http.is_loopback and unlocked and not self.has_credentials
 
     def __attrs_post_init__(self) -> None:
         for option in self.plain:
             if option not in ("http", "resp"):
                 raise ConfigError(f"plain: expected http or resp, got {option!r}")
+        if self.broker and self.at_most_once_pops:
+            raise ConfigError("broker, at_most_once_pops: a broker's pops are at-least-once: set only one of them")
         if self.insecure:
             return
         listeners = (("resp", self.resp, "password", self.password), ("http", self.http, "token", self.token))
+        has_other_secret = self.has_credentials or self.common_secret is not None
         for option, address, secret, secret_value in listeners:
             if address is None or address.is_loopback:
                 continue
             tls = self.tls_for(option) or self.uses_cluster_key(option)
             missing = " and ".join(
-                name
-                for name, value in (("tls", tls), (f"a {secret}", secret_value or self.has_credentials))
-                if not value
+                name for name, value in (("tls", tls), (f"a {secret}", secret_value or has_other_secret)) if not value
             )
             if missing:
                 hint = "" if tls or option in self.plain else " (a cluster key from 'huton keygen' provides tls)"
@@ -119,37 +123,29 @@ async def start_client_ports(
     http = partial(
         serve_http,
         tls=tls_for("http"),
-        token=addresses.token,
+        token=addresses.token or addresses.common_secret,
         admin_token=addresses.admin_token,
         hosts=addresses.http_hosts,
     )
     resp = partial(
         serve_resp,
         tls=tls_for("resp"),
-        password=addresses.password,
+        password=addresses.password or addresses.common_secret,
         broker=addresses.broker,
+        at_most_once_pops=addresses.at_most_once_pops,
         advertise=addresses.resp_advertise,
     )
     if addresses.broker and addresses.resp is not None:
         context.become_broker()
     exposures = []
-    for option, serve, address, key, secret in (
-        ("resp", resp, addresses.resp, "password", addresses.password),
-        ("http", http, addresses.http, "token", addresses.token),
-    ):
+    for option, serve, address in (("resp", resp, addresses.resp), ("http", http, addresses.http)):
         if address is not None:
             try:
                 bound = await nursery.start(serve, context, env, address)
             except OSError as error:
                 raise listen_error(option, address, error) from error
-            exposures.append(
-                PortExposure(
-                    f"{option.upper()} clients are served at {bound}",
-                    bound,
-                    credentials=_describe_credentials(key, secret, named=addresses.has_credentials),
-                    securing_options=f"--{key}-file",
-                )
-            )
+            description = f"{option.upper()} clients are served at {bound}"
+            exposures.append(PortExposure(description, bound, _describe_credentials(addresses, option)))
     return exposures
 
 
@@ -166,8 +162,10 @@ def warn_if_insecure(addresses: ListenAddresses, hosts_setting: str) -> None:
         log.warning("insecure: any client that can reach this node's ports may be able to read and change all data")
 
 
-def _describe_credentials(kind: str, secret: str | None, *, named: bool) -> tuple[str, ...]:
-    """Describe what a client port accepts: its *secret* of this *kind*, named credentials, or both."""
-    if secret is None:
-        return ("a named credential",) if named else ()
-    return (f"the {kind} or a named credential" if named else f"the {kind}",)
+def _describe_credentials(addresses: ListenAddresses, option: str) -> tuple[str, ...]:
+    """Describe what the "http" or "resp" server accepts: the password or the token, named credentials, or both."""
+    own, other = ("password", "token") if option == "resp" else ("token", "password")
+    accepted = [f"the {own}"] if getattr(addresses, own) else [f"the {other}"] if addresses.common_secret else []
+    if addresses.has_credentials:
+        accepted.append("a named credential")
+    return (" or ".join(accepted),) if accepted else ()

@@ -4,22 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
 
-import attrs
 import trio
 
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.local_node import LocalNode
+from huton._runtime.node.port_secrets import common_secret
 from huton._runtime.node.transport.listener import bound_address
 from huton._server.agent_ports import log_port_exposures, peer_port_exposure
 from huton._server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
 from huton.config import Config, DirectoryConfig, load_server_tls
 from huton.errors import ConfigError
-
-SETTINGS_BY_OPTION: Final = {"--password-file": "password", "--token-file": "client_token"}
-"""The setting of ``Config`` that corresponds to each of the agent's options for securing a client port."""
 
 
 class EmbeddedPorts:
@@ -49,7 +45,9 @@ class EmbeddedPorts:
             has_cluster_key=config.key_source is not None,
             http_hosts=config.http_hosts,
             plain=config.plain,
+            common_secret=common_secret(config),
             broker=config.broker,
+            at_most_once_pops=config.at_most_once_pops,
             has_credentials=config.credentials_file is not None,
         )
 
@@ -90,12 +88,8 @@ class EmbeddedPorts:
 
     async def _start(self, nursery: ProtectedNursery, node: LocalNode, context: ServerContext) -> None:
         config = self._config
-        exposures = [
-            attrs.evolve(exposure, securing_options=SETTINGS_BY_OPTION[exposure.securing_options])
-            for exposure in await start_client_ports(nursery, context, node.env, self._addresses)
-        ]
+        exposures = await start_client_ports(nursery, context, node.env, self._addresses)
         if not isinstance(config, DirectoryConfig) or config.listens:
-            peers = peer_port_exposure(config, bound_address(config, context.admin.address))
-            exposures.append(attrs.evolve(peers, securing_options="cluster_key, peer_secret or tls"))
+            exposures.append(peer_port_exposure(config, bound_address(config, context.admin.address)))
         log_port_exposures(exposures)
         warn_if_insecure(self._addresses, "http_hosts")

@@ -140,8 +140,13 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     ),
     "broker": Setting(
         Kind.FLAG,
-        "Serve task queues such as Celery and RQ: pops are at-least-once, and Redis clients see an outage as a "
+        "Serve task queues such as Celery and RQ: all pops are at-least-once, and Redis clients see an outage as a "
         "connection error.",
+        client_port=True,
+    ),
+    "at_most_once_pops": Setting(
+        Kind.FLAG,
+        "Never repeat a Redis client's blocking pop. If this node fails, the element can be lost instead.",
         client_port=True,
     ),
     "http": Setting(
@@ -191,9 +196,16 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "TOML file of named credentials, each with a role and optionally a list of buckets. Reloaded on change.",
     ),
     "password": Setting(
-        Kind.SECRET, "File with the password for Redis clients.", option="password_file", client_port=True
+        Kind.SECRET,
+        "File with the password for Redis clients. Without a token, other clients need it too.",
+        option="password_file",
+        client_port=True,
     ),
-    "client_token": Setting(Kind.SECRET, "File with the bearer token for HTTP clients.", option="token_file"),
+    "client_token": Setting(
+        Kind.SECRET,
+        "File with the token for HTTP clients and huton.connect. Without a password, Redis clients need it too.",
+        option="token_file",
+    ),
     "admin_token": Setting(
         Kind.SECRET,
         "File with the admin token, which also lets HTTP clients change membership and transfer leadership.",
@@ -201,7 +213,9 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         client_port=True,
     ),
     "insecure": Setting(
-        Kind.FLAG, "Allow listening on non-loopback addresses without a cluster key, TLS, password or token."
+        Kind.FLAG,
+        "Allow listening on non-loopback addresses without a cluster key, TLS, password or token. A password or token "
+        "then secures only its own ports.",
     ),
     # Backups
     "backup_dir": Setting(

@@ -1,4 +1,4 @@
-"""Warnings about unknown ``HUTON_*`` environment variables."""
+"""Warnings and errors about unknown ``HUTON_*`` environment variables."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
+
+from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
+from huton.config import Config
+from huton.errors import ConfigError
 
 PREFIX: Final = "HUTON_"
 
@@ -27,6 +31,24 @@ def unknown_variable_warnings(environment: Mapping[str, str], known: Collection[
         matches = get_close_matches(suffix, [variable.removeprefix(PREFIX) for variable in sorted(known)], 1)
         hint = f"did you mean {PREFIX}{matches[0]}?" if matches else "see 'huton agent --help' for the valid names"
         yield f"ignoring unknown variable {name if name.isprintable() else ascii(name)}: {hint}"
+
+
+def refuse_misnamed_secrets(environment: Mapping[str, str], config: Config) -> None:
+    """Check that no variable such as ``HUTON_PASSWORD`` holds a secret that the agent with *config* would lack.
+
+    Raises:
+        ConfigError: the agent would run without that secret.
+    """
+    for setting in (*settings_of_kind(Kind.SECRET), "credentials_file"):
+        expected = PREFIX + (SETTINGS[setting].option or setting).upper()
+        mistaken = {expected.removesuffix("_FILE"), PREFIX + setting.upper(), f"{PREFIX}{setting.upper()}_FILE"}
+        for name, value in sorted(environment.items()):
+            is_mistaken = name != expected and re.sub(r"\W", "", name).upper() in {expected, *mistaken}
+            if is_mistaken and value.strip() and getattr(config, setting) is None:
+                raise ConfigError(
+                    f"{name!a} is not a variable of huton, so the agent would run without that secret: put the secret "
+                    f"in a file, and name the file in {expected}"
+                )
 
 
 def _is_service_variable(name: str, value: str) -> bool:

@@ -136,3 +136,17 @@ def test_only_misspelled_variables_get_warnings(name: str, value: str, message: 
     found = list(unknown_variable_warnings({name: value}, {"HUTON_DATA_DIR", "HUTON_NAME"}))
 
     assert found == ([] if message is None else [f"ignoring unknown variable {message}"])
+
+
+@pytest.mark.parametrize("variable", ["HUTON_PASSWORD", "HUTON_TOKEN", "HUTON_CLIENT_TOKEN", "\ufeffHUTON_TOKEN_FILE"])
+def test_agent_refuses_to_run_without_the_secret_in_a_misnamed_variable(tmp_path: Path, variable: str) -> None:
+    arguments = ["--name", "a", "--data-dir", str(tmp_path / "data"), "--bootstrap", "--check"]
+    (tmp_path / "secret").write_text("hunter2")
+    files = ["--password-file", str(tmp_path / "secret"), "--token-file", str(tmp_path / "secret")]
+
+    refused = run(arguments, {variable: "hunter2"})
+
+    assert refused.exit_code == 2
+    assert "would run without that secret" in refused.stderr
+    assert "hunter2" not in refused.stderr
+    assert run([*arguments, *files], {variable: "hunter2"}).exit_code == 0

@@ -26,6 +26,11 @@ TESTS_BY_CLAIM: Final = {
         "cli/test_main.py::test_public_address_requires_tls_and_credentials",
         "cli/test_main.py::test_insecure_agent_logs_warnings",
     ],
+    "If a node has a password": [
+        "runtime/node/test_port_secrets.py::test_no_port_admits_a_client_or_member_without_a_secret",
+        "runtime/node/test_port_secrets.py::test_a_node_that_expects_members_names_the_missing_setting",
+        "runtime/node/test_port_secrets.py::test_insecure_leaves_the_other_ports_open",
+    ],
     "Malformed input": [
         "core/wire/test_frames.py::test_random_bytes_give_only_frame_errors",
         "server/redis/test_resp.py::test_random_bytes_never_crash_the_parser",

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from pathlib import Path
 
 import pytest
 
 from huton._server.agent import ListenAddresses
-from huton._server.agent_ports import PortExposure, log_port_exposures, peer_port_exposure
+from huton._server.agent_ports import peer_port_exposure
 from huton.config import Address, Config
 from huton.errors import ConfigError
 
@@ -28,20 +27,12 @@ def test_peer_port_description_lists_its_credentials(tmp_path: Path) -> None:
     assert "hush" not in repr(locked)
 
 
-@pytest.mark.parametrize("locked", [0, 1, 2])
-def test_unsecured_port_gets_a_warning_if_another_is_secured(locked: int, caplog: pytest.LogCaptureFixture) -> None:
-    """If no port is secured, that is assumed to be deliberate."""
-    caplog.set_level(logging.INFO)
-    ports = [
-        PortExposure(f"port {number}", HERE, ("a key",) if number < locked else (), "--key") for number in range(2)
-    ]
+def test_peer_port_description_says_that_no_node_can_join(tmp_path: Path) -> None:
+    """The port is closed to members without being asked, so the log must say so."""
+    line = str(peer_port_exposure(Config(name="a", data_dir=tmp_path, password="hush"), HERE))
 
-    log_port_exposures(ports)
-
-    warned = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
-    assert len(caplog.records) == 2
-    assert len(warned) == (1 if locked == 1 else 0)
-    assert all("port 1" in line and "secure it with --key" in line for line in warned)
+    assert line.startswith("no other node can join")
+    assert line.endswith("authenticated by the password")
 
 
 def test_plain_http_on_non_loopback_address_is_rejected() -> None:

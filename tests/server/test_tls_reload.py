@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import pty
-import re
 import signal
 import ssl
 import subprocess
@@ -25,7 +24,7 @@ from huton import sync
 from huton._runtime.node import tls_reload
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Tls, load_client_tls, load_tls
-from huton.errors import HutonError, NoLeader, NotCertified
+from huton.errors import ConfigError, HutonError, NoLeader, NotCertified
 from tests.server.certificates import AUTHORITY, member, tls_of, write_list
 from tests.support.agents import free_addresses
 from tests.support.command import huton
@@ -279,17 +278,16 @@ async def test_a_reload_keeps_the_programs_own_context(
 
 
 @pytest.mark.slow
-def test_a_shared_node_warns_that_it_ignores_an_assigned_context(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_shared_node_refuses_an_assigned_context(tmp_path: Path) -> None:
+    """The node would ignore the context, and any revocations in it."""
     files = write(tmp_path, trustme.CA())
     tls = files.load()
-    tls.dial = files.load().dial
-    with sync.open(tmp_path / "data", name="a", tls=tls):
+    with sync.open(tmp_path / "data", name="a", tls=tls), pytest.raises(ConfigError, match=r"context in Tls\.accept"):
         tls.accept = files.load().accept
-    tls.accept = files.load().accept
+    tls.dial = files.load().dial
 
-    assert re.findall(r"ignoring this program's own context in Tls\.(\w+)", caplog.text) == ["dial", "accept"]
+    with pytest.raises(ConfigError, match=r"context in Tls\.dial.*shared=False"):
+        sync.open(tmp_path / "other", name="a", tls=tls)
 
 
 @pytest.mark.anyio

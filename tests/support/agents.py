@@ -26,13 +26,15 @@ class Agent(AgentProcess):
 
     Attributes:
         request_timeout: in seconds. Lower it if the test expects a request to time out. None omits the option.
+        token: what ``client`` sends, if the agent requires a secret.
     """
 
     request_timeout: float | None = DEADLINE_S
+    token: str | None = None
 
     @property
     def client(self) -> HttpClient:
-        return HttpClient(self.http, timeout=DEADLINE_S)
+        return HttpClient(self.http, token=self.token, timeout=DEADLINE_S)
 
     def arguments(self) -> list[str]:
         option = () if self.request_timeout is None else ("--request-timeout", str(self.request_timeout))

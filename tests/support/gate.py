@@ -113,6 +113,9 @@ SAFEGUARDS = {
     "sync before the reply": "system/cluster/test_durability.py",
     "votes wait for the disk": "core/raft/test_durability.py",
     "journal": "lmdb/test_kill.py",
+    "receipts of blocking pops": (
+        "server/redis/test_receipts.py::test_an_unconfirmed_pop_returns_unless_pops_are_at_most_once"
+    ),
     "retries apply once": "core/replica/requests/test_exactly_once.py",
     "unknown outcome in Redis": "server/redis/test_server.py::test_write_with_unknown_outcome_gets_outcomeunknown",
     "held replies of scripts": (
@@ -255,7 +258,7 @@ FEATURES = {
     "broker for Celery, RQ, Dramatiq and Huey": ["server/redis/test_broker.py"],  # And the session `queues`.
     "Sentinel": ["server/redis/test_sentinel.py::test_clients_learn_of_the_other_agents_and_of_their_loss"],
     "copies your data from Redis": ["cli/commands/test_redis_copy.py"],
-    "one key and one configuration": ["system/cluster/test_access.py"],
+    "one key and one configuration": ["system/cluster/test_access.py", "runtime/node/test_port_secrets.py"],
     "Autopilot": ["system/cluster/test_fleet.py::test_a_paused_member_is_removed_and_joins_again"],
     "continuous backup": [
         "runtime/backups/",

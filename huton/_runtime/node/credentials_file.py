@@ -9,7 +9,6 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._util.security.secret_files import read_regular_file, warn_if_readable_by_others
 from huton._util.system.loggers import get_logger
-from huton.config import Config
 from huton.core.access.credentials import Credential, Credentials, parse_credentials
 from huton.errors import ConfigError
 
@@ -61,20 +60,3 @@ class CredentialsFile:
             return parse_credentials(content)
         except ConfigError as error:
             raise ConfigError(f"credentials_file: {self._path}: {error}") from None
-
-
-def warn_if_clients_can_join(config: Config) -> None:
-    """Log a warning if a client of the peer port could join the cluster, and so bypass the limits of its credential."""
-    if config.peer_secret is not None or config.member_san is not None or config.key_source is not None:
-        return
-    if config.tls is not None and not config.allow_members:
-        log.warning(
-            "any certificate with a DNS name from this CA can join the cluster and read all data, including a "
-            "client's: set member_san (--member-san), allow_members (--allow-member) or peer_secret "
-            "(--peer-secret-file)"
-        )
-    elif config.tls is None and config.credentials_file is not None:
-        log.warning(
-            "any process that can reach the peer port can join the cluster and read all data without a credential: "
-            "set peer_secret (--peer-secret-file) or cluster_key (--cluster-key-file)"
-        )

@@ -99,7 +99,11 @@ class AccessPolicy:
         header_map = dict(reversed(list(headers)))
         permissions = self._authenticate(_bearer_token(header_map))
         if permissions is None:
-            raise _unauthorized(header_map, "missing or wrong token: send the header Authorization: Bearer TOKEN")
+            raise _unauthorized(
+                header_map,
+                "missing or wrong token: send the header Authorization: Bearer TOKEN (a node that has only a password "
+                "expects that)",
+            )
         self.check_host(headers)
         return permissions
 

@@ -13,12 +13,9 @@ import attrs
 
 from huton._util.public import public
 from huton._util.security.secret_files import read_regular_file
-from huton._util.system.loggers import get_logger
 from huton._util.text import decode_text
 from huton._util.user_files import find_key_in_path
 from huton.errors import ConfigError
-
-log = get_logger("huton.node")
 
 CONTEXTS: Final = ("accept", "dial")
 
@@ -32,7 +29,7 @@ FileSignatures = tuple[tuple[int, int, int] | None, ...]
 def _check_assignment(tls: Tls, field: attrs.Attribute[ssl.SSLContext], context: ssl.SSLContext) -> ssl.SSLContext:
     source = source_of(tls)
     if source is not None and source.shared_directories:
-        _warn_of_ignored_context(field.name, source.shared_directories[0])
+        raise _unusable_context_error(field.name, source.shared_directories[0])
     return context
 
 
@@ -44,12 +41,12 @@ class Tls:
     Attributes:
         accept: the context for incoming connections from other members.
         dial: the context for outgoing connections. With ``shared=False``, you can replace either context while the
-            node runs; new connections then use it. A shared node ignores a replacement, with a warning.
+            node runs; new connections then use it. A shared node cannot use a replacement.
         files: the arguments of ``load_tls``. The node reloads these files when they change, but keeps a context that
             you have replaced or configured.
 
     Raises:
-        ConfigError: a context would accept a peer without a certificate.
+        ConfigError: a context would accept a peer without a certificate, or is replaced for a shared node.
     """
 
     accept: ssl.SSLContext = attrs.field(on_setattr=_check_assignment)
@@ -107,11 +104,15 @@ def replace_loaded_contexts(tls: Tls, new: Tls) -> list[str]:
     return kept
 
 
+def check_no_custom_contexts(tls: Tls | None, directory: Path) -> None:
+    """Raise ``ConfigError`` if *tls* has custom contexts, because the node in *directory* is shared."""
+    if tls is not None and (names := custom_contexts(tls)):
+        raise _unusable_context_error(names[0], directory)
+
+
 @contextmanager
-def warning_of_custom_contexts(tls: Tls | None, directory: Path) -> Iterator[None]:
-    """Warn if *tls* has custom contexts, or gets one during the block, because the node in *directory* is shared."""
-    for name in () if tls is None else custom_contexts(tls):
-        _warn_of_ignored_context(name, directory)
+def refusing_custom_contexts(tls: Tls | None, directory: Path) -> Iterator[None]:
+    """Make the assignment of a context to *tls* raise ``ConfigError`` during the block."""
     directories = _SOURCES[tls].shared_directories if tls is not None and tls in _SOURCES else []
     directories.append(directory)
     try:
@@ -120,11 +121,10 @@ def warning_of_custom_contexts(tls: Tls | None, directory: Path) -> Iterator[Non
         directories.remove(directory)
 
 
-def _warn_of_ignored_context(name: str, directory: Path) -> None:
-    log.warning(
-        "tls: ignoring this program's own context in Tls.%s, because the shared node in %s runs in another process and "
-        "loads the files itself: replace the files, or pass shared=False",
-        *(name, directory),
+def _unusable_context_error(name: str, directory: Path) -> ConfigError:
+    return ConfigError(
+        f"tls: the shared node in {directory} cannot use this program's own context in Tls.{name}, because it runs in "
+        "another process and loads the files of huton.config.load_tls itself: replace the files, or pass shared=False"
     )
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import sys
 from pathlib import Path
 from typing import Any, Final
 
-import attrs
 import click
 
 from huton._util.cli_output import exit_with_error, set_status_line
@@ -18,6 +18,7 @@ from huton._util.settings_table import SETTINGS
 from huton._util.system.files import STDIN_PATH
 from huton._util.text import clean_setting
 from huton.cli.config_file import config_option, print_settings
+from huton.cli.env_vars import refuse_misnamed_secrets
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import effective_options, make_config, read_settings, setting_options
@@ -105,8 +106,9 @@ the agent also reloads them when their files change.
 Members on several machines need the same key, from 'huton keygen':
   huton agent --data-dir data --cluster-key-file cluster.key \\
       --autopilot --expect 3 --peers huton.internal:7420
-Redis and HTTP ports that other machines can reach also need --password-file and
---token-file. To use your own certificates, pass --tls-cert, --tls-key and --tls-ca.""",
+Redis and HTTP ports that other machines can reach also need --password-file or
+--token-file. Either one secures all ports, so members then need a key or a peer secret
+on one machine too. To use your own certificates, pass --tls-cert, --tls-key and --tls-ca.""",
 )
 @config_option
 @click.option("--check", is_flag=True, help="Validate the settings, print them with their sources, and exit.")
@@ -144,6 +146,7 @@ def agent(
         raise click.UsageError(f"--bootstrap means --expect 1 and conflicts with --expect {expect}: pass only one")
     # Imported here so that the other commands do not load trio, lmdb and the node.
     from huton._runtime.node.key_file import load_cluster_keys
+    from huton._runtime.node.port_secrets import check_client_ports, check_peer_port, common_secret
     from huton._runtime.node.restore import observe_restores
     from huton._server.agent import ListenAddresses, run_agent
 
@@ -164,13 +167,16 @@ def agent(
         # The agent serves the client ports itself, so that its messages can name the command line options.
         ports = {name: settings.pop(name) for name, setting in SETTINGS.items() if setting.client_port}
         hosts, plain = ports.pop("http_hosts"), ports.pop("plain")
-        config = make_config(tls=tls, **settings)
-        if config.key_source is not None:
-            config = attrs.evolve(config, admin_token=ports["admin_token"])  # The peer port serves HTTP too.
+        # The peer port needs these secrets too.
+        config = make_config(tls=tls, password=ports["password"], admin_token=ports["admin_token"], **settings)
+        refuse_misnamed_secrets(os.environ, config)
+        check_client_ports(config, has_client_ports=ports["resp"] is not None or ports["http"] is not None)
+        check_peer_port(config)
         server_addresses = ListenAddresses(
             **ports,
             tls=client_tls,
             token=config.client_token,
+            common_secret=common_secret(config),
             insecure=config.insecure,
             has_cluster_key=config.key_source is not None,
             has_credentials=config.credentials_file is not None,

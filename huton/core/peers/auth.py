@@ -42,6 +42,7 @@ class PeerAuth:
         secret: the shared secret; None if none is required.
         allowed_names: the allowed member names; empty allows any name.
         member_san: a DNS name that each peer's certificate must contain; None if none is required.
+        refuses_members: refuse every other node, because the clients need a secret and the members have none.
         randbytes: returns the given number of random bytes. They must be unique, but need not be secret.
     """
 
@@ -51,8 +52,10 @@ class PeerAuth:
         allowed_names: Iterable[str] = (),
         *,
         member_san: str | None = None,
+        refuses_members: bool = False,
         randbytes: Callable[[int], bytes] = bytes,
     ) -> None:
+        self.refuses_members: Final = refuses_members
         self._key: Final = None if secret is None else secret.encode()
         self._allowed_names: Final = frozenset(allowed_names)
         self._member_san: Final = member_san
@@ -115,8 +118,13 @@ class PeerAuth:
         """Return the challenge that this node (*me*) sends in reply to an unsigned *hello*; None if no secret is set.
 
         Raises:
-            NotCertified: only one of the two nodes has a secret.
+            NotCertified: only one of the two nodes has a secret, or this node refuses all others.
         """
+        if self.refuses_members and hello.node != me:
+            raise NotCertified(
+                "the existing node has credentials for clients, but no secret for members, so it admits none: give "
+                "both nodes a cluster key or a peer secret"
+            )
         if self._key is None:
             if hello.nonce is None:
                 return None

@@ -98,6 +98,8 @@ class IdentityCheck:
             self._callbacks.check_hello(hello)
             self._check_durable_state(hello)
         elif not self.is_me(hello):
+            if self.auth.refuses_members:
+                raise _clone_error(hello, self.me.address)  # The sender has shown no secret, so it cannot take over.
             self.resolve_local_clone(now, hello)
 
     def _check_name(self, connection: PeerConnection, hello: Hello) -> None:

@@ -168,19 +168,17 @@ async def test_a_broken_file_keeps_the_old_credentials(tmp_path: Path, caplog: p
 
 @pytest.mark.slow
 async def test_member_san_keeps_clients_from_joining(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """A certificate without the name still works for ``connect``. Without the setting, the node warns."""
+    """A certificate without the name still works for ``connect``."""
     client_tls = make_tls(tmp_path / "tls-client", "n2")
     config = single_node_config(tmp_path / "n1", name="n1", tls=make_tls(tmp_path / "tls", "n1", "member.huton"))
     async with open_node(attrs.evolve(config, member_san="member.huton")) as node:
         await node.wait_ready()
-        assert "can join" not in caplog.text
         async with huton.connect(str(node.address), tls=client_tls, request_timeout=DEADLINE_S) as client:
             await client.bucket("b").set("k", b"v")
         joining = attrs.evolve(config, name="n2", bind=free_address(), expect=None, peers=(), join=(node.address,))
 
         async with open_node(attrs.evolve(joining, data_dir=tmp_path / "client", tls=client_tls)):
             await until(lambda: "lacks the DNS name member.huton" in caplog.text, "the refusal")
-        assert "can join" in caplog.text
         assert len(node.members()) == 1
 
         member_tls = make_tls(tmp_path / "tls-member", "n2", "member.huton")

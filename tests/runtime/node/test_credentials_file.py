@@ -1,4 +1,4 @@
-"""A node follows its credentials file, and warns if clients could bypass it."""
+"""A node follows its credentials file."""
 
 from __future__ import annotations
 
@@ -7,11 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
+from huton._runtime.node.credentials_file import CredentialsFile
 from huton.errors import ConfigError
 from tests.runtime.node.polling import advance, make_env, run_beside
-from tests.support.cluster_keys import OLD, config
-from tests.support.tls import make_tls
 
 
 def write(path: Path, secret: str) -> None:
@@ -67,23 +65,3 @@ def test_a_file_that_others_can_read_gets_a_warning(path: Path, caplog) -> None:
 
     assert accepted(CredentialsFile(path)) == [b"first"]
     assert f"{path} is readable by all users" in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("has_tls", "settings", "warning"),
-    [
-        (False, {}, None),
-        (False, {"credentials_file": "c"}, "any process"),
-        (False, {"credentials_file": "c", "peer_secret": "s" * 32}, None),
-        (False, {"credentials_file": "c", "cluster_key": OLD}, None),
-        (True, {}, "any certificate"),
-        (True, {"credentials_file": "c"}, "any certificate"),
-        (True, {"credentials_file": "c", "allow_members": ["b"]}, None),
-        (True, {"member_san": "members.example"}, None),
-        (True, {"peer_secret": "s" * 32}, None),
-    ],
-)
-def test_a_node_warns_only_if_a_client_could_join(tmp_path: Path, caplog, has_tls, settings, warning) -> None:
-    warn_if_clients_can_join(config(tls=make_tls(tmp_path, "a") if has_tls else None, **settings))
-
-    assert [message.startswith(warning) for message in caplog.messages] == ([True] if warning else [])

@@ -255,7 +255,7 @@ async def test_clients_learn_of_the_other_agents_and_of_their_loss(
 ) -> None:
     """The events reach a credential that is limited to buckets, and no other channel."""
     (credentials := tmp_path / "credentials").write_text('[default]\nsecret = "s"\nrole = "read"\nbuckets = ["0"]')
-    async with three_sentinels(tmp_path, monkeypatch, credentials_file=credentials) as servers:
+    async with three_sentinels(tmp_path, monkeypatch, credentials_file=credentials, peer_secret="members") as servers:
         first, second, third = (address.port for address in servers.resp.values())
         listed = await ask(servers, "AUTH s\r\nSENTINEL sentinels huton")
         assert re.findall(r"port \$5 (\d+)", listed) == [str(second), str(third)]

@@ -53,6 +53,5 @@ def test_secured_members_serve_plain_http(tmp_path: Path) -> None:
 
     log = children[0].log.read_text()
     assert "authenticated by a certificate with the peer's name and the peer secret" in log
-    assert "HTTP clients are served at" in log
-    assert "secure it with --token-file" in log
+    assert f"HTTP clients are served at {children[0].http}, open to any local process" in log
     assert "open sesame" not in log

@@ -35,6 +35,7 @@ def start(hosts: Machines, name: str) -> Machine:
         "HUTON_EXPECT": "3",
         "HUTON_REQUEST_TIMEOUT": str(DEADLINE_S),
         "HUTON_PEERS": "a:7420,b:7420,c:7420",
+        "HUTON_ALLOW_MEMBERS": "a,b,c",
         "HUTON_ADVERTISE": f"{name}:7420",
         "HUTON_BIND": "0.0.0.0:7420",
         "HUTON_RESP": "0.0.0.0:7421",

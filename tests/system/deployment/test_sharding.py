@@ -112,10 +112,12 @@ def check_recipe(directory: Path, first: list[Agent], second: Agent) -> None:
 def main(directory: Path, members: str) -> None:
     """Each letter of *members* names an agent of the first shard. The second has only one agent, which saves time."""
     (directory / "password").write_text("secret")
+    (directory / "peer-secret").write_text("members")
     agents = make_agents(members, directory) + make_agents("d", directory)
     with stop_on_exit(agents):
         for agent in agents:
-            agent.command = ("env", f"HUTON_PASSWORD_FILE={directory}/password", *agent.command)
+            secrets = f"HUTON_PASSWORD_FILE={directory}/password", f"HUTON_PEER_SECRET_FILE={directory}/peer-secret"
+            agent.command, agent.token = ("env", *secrets, *agent.command), "secret"
             agent.start()
         for agent in agents:
             agent.wait_ready()

@@ -105,8 +105,10 @@ def _run(environments: Mapping[str, Environment], failures: Sequence[Failure], *
 def _use_password(directory: Path) -> tuple[list[str], dict[str, Any]]:
     """Return the settings of the agents, and the matching arguments of redis-py."""
     (directory / "password").write_text("SECRET")
+    (directory / "peer-secret").write_text("MEMBERS")
     # Broker mode is off, because its errors alone would make redis-py reconnect.
-    return [f"HUTON_PASSWORD_FILE={directory / 'password'}"], {"password": "SECRET"}
+    settings = [f"HUTON_PASSWORD_FILE={directory / 'password'}", f"HUTON_PEER_SECRET_FILE={directory / 'peer-secret'}"]
+    return settings, {"password": "SECRET"}
 
 
 def _use_tls(directory: Path) -> tuple[list[str], dict[str, Any]]:
@@ -118,7 +120,8 @@ def _use_tls(directory: Path) -> tuple[list[str], dict[str, Any]]:
     (directory / "credentials").write_text(code_blocks("Celery with TLS and a limited credential", [0])[0])
     files = {"TLS_CA": "ca.crt", "TLS_CERT": "agent.pem", "TLS_KEY": "agent.pem", "CREDENTIALS_FILE": "credentials"}
     files["PASSWORD_FILE"] = "password"
-    settings = ["HUTON_BROKER=1", *(f"HUTON_{option}={directory / name}" for option, name in files.items())]
+    settings = ["HUTON_BROKER=1", "HUTON_ALLOW_MEMBERS=a,b,c"]
+    settings += [f"HUTON_{option}={directory / name}" for option, name in files.items()]
     return settings, {"username": "shop", "password": "SECRET", "ssl": True, "ssl_ca_certs": str(directory / "ca.crt")}
 
 
