@@ -99,6 +99,10 @@ def test_a_leader_that_leaves_its_window_unused_is_not_excused(seed, window, che
 @pytest.mark.slow
 def test_an_element_may_return_only_if_its_writes_were_slow(monkeypatch):
     report = simulate(load("16043907-slow-pop"))
+    assert (report.failure, report.exemptions.get("receipt_confirmed_late")) == (None, None), report.evidence
+
+    monkeypatch.setattr("huton._server.redis.deliveries.SLOW_TENTHS", 100)  # The node no longer undoes the slow pop.
+    report = simulate(load("16043907-slow-pop"))
     assert report.failure is None, report.evidence
     assert report.exemptions["receipt_confirmed_late"] == 1
 
