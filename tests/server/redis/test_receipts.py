@@ -12,7 +12,7 @@ import huton
 from huton._lmdb.journal import Journal
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._runtime.node.backend import ReactorBackend
-from huton._server.redis import deliveries
+from huton._server.redis import connection, deliveries
 from huton.core.kv import receipts
 from tests.runtime.node.cluster import free_address
 from tests.server.harness import in_thread, read_until
@@ -66,26 +66,34 @@ async def test_a_broker_cannot_pop_at_most_once(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("steady_clock")
-async def test_a_client_that_pops_and_disconnects_keeps_its_element(tmp_path: Path) -> None:
+async def test_a_client_that_pops_and_disconnects_keeps_its_element(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The rest of its pipeline fails, because it never reads that reply."""
+    monkeypatch.setattr(connection, "FLUSH_INTERVAL_NS", 1 << 60)
     async with open_clients(tmp_path) as clients:
         await clients.servers.node.bucket("0").set("large", bytes(6 << 20))
         await clients.ask("RPUSH l job")
         async with await clients.servers.connect_resp() as stream:
+            await stream.send_all(b"CLIENT SETNAME leaver\r\n")
+            await read_until(stream, b"+OK\r\n")
             await stream.send_all(b"BLPOP l 0\r\n" + b"GET large\r\n" * 3)
             assert b"job" in await stream.receive_some(100)
 
         async def is_alone() -> bool:
-            return "cmd=get" not in await clients.ask("CLIENT LIST")
+            return "name=leaver" not in await clients.ask("CLIENT LIST")
 
         await until(is_alone, "the connection to end")
         await wait_until_settled(clients)
         assert await clients.ask("LLEN l") == ":0"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("steady_clock")
-async def test_a_node_confirms_its_last_pop_before_it_stops(tmp_path: Path) -> None:
+async def test_a_node_confirms_its_last_pop_before_it_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deliveries, "CONFIRM_DELAY_NS", 1_000_000_000)
     address = free_address()
     async with huton.open(tmp_path, shared=False, resp=address, request_timeout=DEADLINE_S) as node:
         await node.wait_ready()
