@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from huton._util.security.tls import custom_contexts, warning_of_custom_contexts
+from huton._util.security.tls import check_no_custom_contexts, custom_contexts, refusing_custom_contexts
 from huton.config import Tls, load_client_tls, load_server_tls, load_tls
 from huton.errors import ConfigError
 from tests.support.tls import handshake, make_tls
@@ -107,18 +107,18 @@ def test_an_unusable_file_is_named(tls: Tls, index: int, is_missing: bool, setti
         load_tls(*tls.files)
 
 
-def test_a_shared_directory_warns_of_custom_contexts_only_while_it_is_open(tls: Tls, tmp_path: Path, caplog) -> None:
+def test_a_shared_directory_refuses_custom_contexts_only_while_it_is_open(tls: Tls, tmp_path: Path) -> None:
     other = load_tls(*tls.files)
-    with warning_of_custom_contexts(tls, tmp_path), warning_of_custom_contexts(None, tmp_path):
-        assert (custom_contexts(tls), caplog.messages) == ([], [])
-        tls.dial = other.dial
+    with refusing_custom_contexts(tls, tmp_path), refusing_custom_contexts(None, tmp_path):
+        with pytest.raises(ConfigError, match=f"shared node in {tmp_path} .* Tls.dial"):
+            tls.dial = other.dial
+        check_no_custom_contexts(tls, tmp_path)
     tls.accept = other.accept
-    assert tls.dial is other.dial
-    assert [f"Tls.dial, because the shared node in {tmp_path} " in each for each in caplog.messages] == [True]
 
-    caplog.clear()
-    with warning_of_custom_contexts(Tls(other.accept, other.dial), tmp_path):
-        assert re.findall(r"Tls\.(\w+)", caplog.text) == ["accept", "dial"]
+    assert custom_contexts(tls) == ["accept"]
+    for custom in (tls, Tls(other.accept, other.dial)):
+        with pytest.raises(ConfigError, match=r"Tls\.accept"):
+            check_no_custom_contexts(custom, tmp_path)
 
 
 @pytest.mark.real_time
