@@ -321,19 +321,23 @@ class Config:
             buckets; see docs/operate/security.md. The node reloads the file when it changes. It holds up to 1,000
             credentials, each with its own secret of up to 512 bytes. If a password or token equals such a secret, the
             named credential applies. Redis' ``AUTH`` without a name means the name ``default``.
-        client_token: the token that remote clients need; see ``huton.connect``. Without it, the node accepts a remote
-            client only if the client's credentials would also let it join as a member.
+        client_token: the token that remote clients need; see ``huton.connect``. With this token, a password or
+            named credentials, no port admits a client or a member without a secret: see docs/operate/security.md.
         http, resp: the addresses on which the node serves HTTP and Redis clients, as an agent does; by default none.
             The HTTP port requires ``client_token`` if that is set. Both ports use the certificate in ``tls``.
             Without it, a port that other machines can reach gets a certificate from the cluster key.
         resp_advertise: the address at which Sentinel clients reach the Redis port, if it differs from ``resp``.
-        password: the password that Redis clients must send.
-        broker: make the Redis port a broker for task queues: pops are at-least-once, and an outage looks like a
+        password: the password that Redis clients must send. Without named credentials, ``password`` and
+            ``client_token`` each stand in for the other if only one is set.
+        broker: make the Redis port a broker for task queues: all pops are at-least-once, and an outage looks like a
             connection error to clients.
+        at_most_once_pops: never repeat a Redis client's blocking pop, such as ``BLPOP``. If the node fails, the element
+            can be lost instead. It cannot be combined with ``broker``.
         admin_token: the token that also lets HTTP clients change the membership and the leader.
         http_hosts: host names to accept in HTTP requests, besides localhost, IP addresses and ``advertise``.
         plain: the client ports that do not use TLS, for example behind a proxy: "http", "resp" or both.
         insecure: allow listening on a non-loopback address without TLS, or on such a client port without credentials.
+            A password or token then secures only its own ports, and members need no secret.
         backup_dir: an existing directory outside ``data_dir``, to which the node writes scheduled backups. Of the
             members that have this setting, one writes each backup. huton does not create the directory, because that
             would hide a missing mount. A backup fails if one write takes longer than ``view_age_max``, or if the disk
@@ -402,6 +406,7 @@ class Config:
     resp_advertise: Address | None = attrs.field(default=None, converter=_convert_resp_advertise)
     password: str | None = attrs.field(default=None, repr=False)
     broker: bool = False
+    at_most_once_pops: bool = False
     admin_token: str | None = attrs.field(default=None, repr=False)
     http_hosts: tuple[str, ...] = attrs.field(default=(), converter=_convert_http_hosts)
     plain: tuple[str, ...] = attrs.field(default=(), converter=_convert_plain)
@@ -592,6 +597,7 @@ class Settings(TypedDict, total=False):
     resp_advertise: str | Address | None
     password: str | None
     broker: bool
+    at_most_once_pops: bool
     admin_token: str | None
     http_hosts: str | Iterable[str] | None
     plain: str | Iterable[str] | None

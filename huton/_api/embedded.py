@@ -21,10 +21,11 @@ from huton._runtime.backend.remote.local_clients import serve_key_holder
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import ThreadGuard, register_member
 from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
-from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
+from huton._runtime.node.credentials_file import CredentialsFile
 from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.local_node import LocalNode
+from huton._runtime.node.port_secrets import check_client_ports, check_peer_port
 from huton._runtime.node.restore import check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.tls_reload import CertificateReloader
@@ -71,6 +72,8 @@ async def open_embedded(
     credentials_file = None
     if config.credentials_file is not None:
         credentials_file = await env.offload.run_sync(partial(CredentialsFile, config.credentials_file))
+    check_client_ports(config, has_client_ports=ports is not None)
+    check_peer_port(config)
     try:
         storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
     except OSError as error:
@@ -136,6 +139,9 @@ async def open_embedded(
                 _compacting_afterwards(local_node),
                 backend.run(wrap_tls(local_node.tls, listeners), None if backups is None else backups.finish),
             ):
+                if local_node.driver is not None:
+                    members = local_node.driver.replica.status().configuration.members
+                    check_peer_port(config, has_other_members=any(each.id != local_node.me.id for each in members))
                 if is_on_disk:
                     local_node.start_soon(_watch_directory, local_node)
                 local_node.start_soon(serve_inspection_socket, backend, node)
@@ -146,7 +152,6 @@ async def open_embedded(
                 if certificates is not None:
                     local_node.start_soon(certificates.run, local_node.disconnect_all)
                 if listeners:
-                    warn_if_clients_can_join(config)
                     local_node.start_soon(watch_address, config, env, address)
                 if download is not None:
                     local_node.start_soon(_remove_after_restore, backend, env, download)

@@ -1,4 +1,4 @@
-"""Check that pops lose no element, and deliver an element twice only where a broker may."""
+"""Check that pops lose no element, and deliver an element twice only where a receipt may."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class PopConservation(Check):
-    """A pushed element is stored or was delivered, unless a node that is not a broker failed while popping it."""
+    """A pushed element is stored or was delivered, unless a node that pops at most once failed while popping it."""
 
     name = "pops"
     source = "huton/_server/redis/deliveries.py; huton/core/kv/receipts.py"
@@ -68,7 +68,8 @@ class PopConservation(Check):
         for element in ledger.pushed:
             deliveries, process = ledger.delivered.get(element, []), self._popped_by.get(element)
             if not stored[element] and not deliveries and element not in in_receipts:
-                if process is None or process.server.is_broker or not (process.has_ended or process.has_lost_outcome):
+                has_failed = process is not None and (process.has_ended or process.has_lost_outcome)
+                if process is None or not (has_failed and process.server.pops_at_most_once):
                     yield f"{element!r} was pushed, but is neither stored nor delivered"
             elif (copies := stored[element] + sum([self._is_final(*delivery) for delivery in deliveries])) > 1:
                 if copies > 1 + ledger.confirmed_late[element]:
@@ -76,7 +77,7 @@ class PopConservation(Check):
                 elif is_end:
                     self.run_state.count_exemption("receipt_confirmed_late")
 
-    def _is_final(self, called_at: int, by_broker: bool) -> bool:
+    def _is_final(self, called_at: int, has_receipt: bool) -> bool:
         """Return whether an element cannot return after this delivery. During faults, a confirmation may be lost."""
         world = self.world
-        return not by_broker or (world.healed and called_at >= world.healed_at + world.options.grace_ns)
+        return not has_receipt or (world.healed and called_at >= world.healed_at + world.options.grace_ns)

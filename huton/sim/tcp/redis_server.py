@@ -71,7 +71,9 @@ def serve_redis(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
     streams.listen(member.name, redis_address(member.name), accept)
 
 
-def make_server(backend: SimBackend, random_bits: Callable[[int], int], *, is_broker: bool = False) -> ServerState:
+def make_server(
+    backend: SimBackend, random_bits: Callable[[int], int], *, is_broker: bool = False, pops_at_most_once: bool = False
+) -> ServerState:
     """Return the state of a Redis server on *backend*."""
     return ServerState(
         backend,
@@ -82,6 +84,7 @@ def make_server(backend: SimBackend, random_bits: Callable[[int], int], *, is_br
         version="simulated",
         call_later=backend.call_later,
         is_broker=is_broker,
+        pops_at_most_once=pops_at_most_once,
     )
 
 

@@ -63,13 +63,16 @@ POLL_NS: Final = 25 * MS
 SLOW_TENTHS: Final = 2
 """A broker holds a receipt for up to 7 tenths of its TTL. If the writes take this many more, it may expire."""
 
+SLOW_TENTHS_WITHOUT_HOLD: Final = 9
+"""Any other server confirms a receipt at once, so its writes may take nearly the whole TTL."""
+
 
 class PopLedger:
     """What the clients of one run have observed.
 
     Attributes:
         pushed: the elements whose push was acknowledged.
-        delivered: for each element, the time of each pop that returned it to a client, and whether a broker served it.
+        delivered: for each element, the time of each pop that returned it to a client, and whether it had a receipt.
         submitted_by: the process that submitted each encoded command.
         processes: the server in each member's latest process.
         confirmed_late: how often an element's pop and its confirmation were so slow that its receipt could expire.
@@ -88,7 +91,7 @@ class PopProcess(SimBackend):
 
     Attributes:
         blocked: the connections that are in a blocking command, in order of arrival.
-        unconfirmed: the pops that a broker has delivered, minus those that it has tried to confirm.
+        unconfirmed: the pops that it has delivered with a receipt, minus those that it has tried to confirm.
         has_lost_outcome: whether the outcome of one of its writes can never be known.
     """
 
@@ -103,7 +106,8 @@ class PopProcess(SimBackend):
         self._ledger = ledger
         self.unconfirmed = 0
         self._pops: dict[bytes, tuple[int, list[bytes]]] = {}  # The latency and the elements, by receipt.
-        self.server = make_server(self, self._random_bits, is_broker=(member.number + member.incarnation) % 2 == 0)
+        mode = (member.number + member.incarnation) % 4
+        self.server = make_server(self, self._random_bits, is_broker=mode % 2 == 0, pops_at_most_once=mode == 1)
 
     @property
     def has_ended(self) -> bool:
@@ -122,14 +126,19 @@ class PopProcess(SimBackend):
     async def submit(self, command: CommandSource) -> bytes:
         data = command if isinstance(command, bytes) else command()
         self._ledger.submitted_by[data] = self
+        returned = None
         if isinstance(decoded := decode_command(data), SettleReceipts):
+            returned = decoded.returned
             self.unconfirmed -= len(decoded.delivered)
             # A crash rarely hits the short time before this write, so lose some of these writes directly.
             if not self.world.healed and self._random_bits(2) == 0:
+                self._mark_undoing(returned, False)
                 raise OutcomeUnknown("the simulator has dropped this write")
         called_at = self.world.now
+        self._mark_undoing(returned, True)
         try:
             result = await super().submit(command)
+            self._mark_undoing(returned, False)
         except OutcomeUnknown:
             self.has_lost_outcome = True
             raise
@@ -138,12 +147,19 @@ class PopProcess(SimBackend):
         self._record_latency(decoded, result, self.world.now - called_at)
         return result
 
+    def _mark_undoing(self, receipt: bytes | None, is_undoing: bool) -> None:
+        """Count the return of a slow pop, with its retries, as a part of that connection's attempt."""
+        for connection in self.blocked:
+            if receipt is not None and connection.receipt == receipt:
+                connection.is_attempting, connection.attempted_at = is_undoing, self.world.now
+
     def _record_latency(self, command: Command, result: bytes, latency_ns: int) -> None:
         if isinstance(command, PopWithReceipt):
             self._pops[command.receipt] = (latency_ns, ELEMENT.findall(result))
         elif isinstance(command, SettleReceipts):
+            slow_tenths = SLOW_TENTHS if self.server.is_broker else SLOW_TENTHS_WITHOUT_HOLD
             for pop_ns, elements in [self._pops[receipt] for receipt in command.delivered]:
-                if pop_ns + latency_ns >= SLOW_TENTHS * receipts.RECEIPT_TTL_NS // 10:
+                if pop_ns + latency_ns >= slow_tenths * receipts.RECEIPT_TTL_NS // 10:
                     self._ledger.confirmed_late.update(elements)
 
     async def confirm_read(self) -> None:
@@ -187,6 +203,8 @@ class PopConnection:
         deadline: when that command times out.
         replies: the replies that the client has received.
         is_attempting: whether a write of this connection is in progress.
+        attempted_at: when its last write ended.
+        receipt: the receipt of its last pop, if that has one.
         is_done: whether the handler has returned.
     """
 
@@ -198,7 +216,8 @@ class PopConnection:
         self._process = process
         self._input = [b"".join([b"".join(encode(line.encode().split(), 2)) for line in commands])]
         self._is_gone = self.is_attempting = False
-        self._attempted_at = -1
+        self.attempted_at = -1
+        self.receipt: bytes | None = None
         self._disconnected: Callable[[], None] | None = None
 
     def __getattr__(self, name: str) -> Any:
@@ -231,10 +250,11 @@ class PopConnection:
         if self in self._process.blocked and isinstance(decoded, Call):
             self._check_attempt()
         self.is_attempting = True
+        self.receipt = decoded.receipt if isinstance(decoded, PopWithReceipt) else None
         try:
             return await self._process.submit(command)
         finally:
-            self.is_attempting, self._attempted_at = False, self._process.world.now
+            self.is_attempting, self.attempted_at = False, self._process.world.now
 
     def _check_attempt(self) -> None:
         """Check that there is an element to pop, and that no earlier client still waits for it."""
@@ -246,7 +266,7 @@ class PopConnection:
             if other is self or now >= self.deadline or process.has_ended:
                 return
             # A client needs a few events to rejoin the queue after an attempt.
-            is_idle = not other.is_attempting and max(other._attempted_at, process.member.paused_until) < now
+            is_idle = not other.is_attempting and max(other.attempted_at, process.member.paused_until) < now
             if is_idle and all(key in other.keys for key in found):
                 raise Violation("pop-order", f"{process.member.name} serves {found} to a client that arrived later")
 
@@ -347,10 +367,11 @@ class PopClient(LockClient):
         try:
             await self._run(process, connection)
         finally:
+            has_receipt = not process.server.pops_at_most_once
             # A move delivers its element to the second list, from which another client pops it.
             for element in () if "MOVE" in template else ELEMENT.findall(connection.replies):
-                self.ledger.delivered.setdefault(element, []).append((called_at, process.server.is_broker))
-            process.unconfirmed += process.server.is_broker and b"<" in connection.replies
+                self.ledger.delivered.setdefault(element, []).append((called_at, has_receipt))
+            process.unconfirmed += has_receipt and b"<" in connection.replies
         if connection.replies == b"*-1\r\n":
             kept = [key for key in _existing(newest_state(world), keys) if key in at_deadline]
             if kept or world.now < deadline:
