@@ -103,7 +103,8 @@ To annotate a typed bucket, write `huton.sync.CodedBucket[User]`, or `CodedBucke
 A field is *hidden* if it is one of these:
 
 - excluded, with pydantic's `exclude` or `exclude_if`;
-- private: a private attribute of a model, or one with a leading underscore in an attrs class or from `__post_init__`;
+- private: a private attribute of a model, or one with a leading underscore that is a field of an attrs class or that
+  `__post_init__` adds. A declared field of a dataclass is never private;
 - redacted: it holds a string, a number or the like that is neither in what pydantic writes for the field, nor in what
   pydantic reads back from that. That includes a rounded number, but not a sorted list, or a time that loses only its
   zone or a fraction of a second. Text that a serializer encrypts counts wherever huton would store the attribute
@@ -117,8 +118,9 @@ Pydantic's options count only inside a model or a pydantic dataclass, and in its
 The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
 default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
 omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So does `"pickle"`.
-A dict that stands for a declared model is encoded whole, so only an exact codec accepts one that has a hidden field.
-The same holds for a subclass that hides a field of the declared class, where pydantic would write that field.
+A dict that stands for a declared model is encoded whole, so if that model has hidden fields, only an exact codec accepts
+data in the dict that pydantic would not write. The same holds for a subclass that hides a field of the declared
+class, where pydantic would write that field.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
 codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a

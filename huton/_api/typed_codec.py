@@ -28,10 +28,10 @@ from huton._api.values.exact import check_read, find_needed, find_patch
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, overrides_dump, parse_model
 from huton._api.values.redaction import (
-    cannot_redact,
     find_redacted,
     is_equal,
     may_redact,
+    raises,
     redact,
     refusal,
     reveal_model,
@@ -69,7 +69,7 @@ class TypedCodec:
         choice, _, self._format = name.rpartition("-")
         self._name, self._type, self._is_json = name, value_type, self._format == "json"
         self._is_plain, self._is_exact = choice == "plain", choice == "exact"
-        self._is_equality_exact = _is_equality_exact(info)
+        self._is_equality_exact = not self._is_exact and _is_equality_exact(info)  # ``==`` may skip a hidden field.
         self._may_redact = may_redact(value_type)
         self._decodes_new_objects = _decodes_new_objects(value_type)
         module = msgspec.json if self._is_json else msgspec.msgpack
@@ -87,7 +87,7 @@ class TypedCodec:
         self._encode_native = msgspec.json.Encoder(enc_hook=_native_model).encode if is_native else self._encode
         if self._is_json and is_model(value_type):
             self._decode = partial(parse_model, value_type, value_type.model_validate_json, by_alias)
-            if is_native:
+            if is_native and not _overrides_only_dump(value_type):
                 self._encode_native = _model_json
         elif is_native and _holds_only_models(value_type):
             adapter = sys.modules["pydantic"].TypeAdapter(value_type)
@@ -153,8 +153,12 @@ class TypedCodec:
         if self._is_plain:
             return redact(value, self._type, self._format)
         if not self._is_exact and (field := find_redacted(value, self._type)):
-            raise refusal(field, self._format, is_needed=cannot_redact(value, self._type))
+            raise self._refusal(field, value)
         return value
+
+    def _refusal(self, field: tuple[type, str], value: object) -> HiddenField:
+        plain = cached_typed_codec(f"plain-{self._format}", self._type)
+        return refusal(field, self._format, is_needed=raises(plain.encode, value))
 
     def _find_patch(self, value: object, base: object, data: bytes, seals: bool) -> Any:
         if not self._is_exact:
@@ -162,7 +166,7 @@ class TypedCodec:
         patch = find_patch(value, base, patcher := Patcher(self._type, keeps_defaults=self._is_exact))
         redacted = find_redacted(value, self._type, in_models=patch is not None)
         if (field := next(iter(patcher.hidden_fields), redacted)) and not self._is_exact:
-            raise refusal(field, self._format)
+            raise self._refusal(field, value)
         if patch and field and seals:
             return seal(patch, self._part(data, base), patcher, has_redacted=bool(redacted), is_json=self._is_json)
         return patch
@@ -338,7 +342,13 @@ def _model_json(model: Any) -> bytes:
 
 
 def _native_model(value: Any) -> object:
-    return msgspec.Raw(value.model_dump_json()) if is_model(type(value)) else dump_model(value)
+    is_native = is_model(type(value)) and not _overrides_only_dump(type(value))
+    return msgspec.Raw(value.model_dump_json()) if is_native else dump_model(value)
+
+
+def _overrides_only_dump(kind: Any) -> bool:
+    """Return whether the ``model_dump_json`` of the model *kind* would bypass its own ``model_dump``."""
+    return overrides_dump(kind) and not overrides_dump(kind, "model_dump_json")
 
 
 def _has_alias_of_other_field(model: Any) -> bool:

@@ -208,8 +208,10 @@ def test_replay_names_each_fault_that_it_did_not_inject(tmp_path: Path) -> None:
 def test_a_schedule_has_only_the_chosen_kinds(seed: int, profile: str, data: st.DataObject) -> None:
     kinds = tuple(data.draw(st.lists(st.sampled_from(kinds_of(profile, "core")), unique=True, max_size=3)))
 
-    faults = draw_schedule(seed, profile=profile, kinds=kinds, duration_ns=5 * SECOND).faults
+    schedule = draw_schedule(seed, profile=profile, kinds=kinds, duration_ns=5 * SECOND)
 
+    faults = schedule.faults
+    assert schedule.options.nodes > 1
     assert {fault.do for fault in faults} <= set(kinds)
     assert faults or "crash" not in kinds
 

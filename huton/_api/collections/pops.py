@@ -27,8 +27,8 @@ Element: TypeAlias = list[Any]
 PopSteps: TypeAlias = Generator[tuple[Any, ...], Any, Element]
 """Yields the async methods to call in the node's event loop, each with its arguments, and receives their results."""
 
-SHOWN_BYTES_MAX: Final = 200
-"""An error shows at most this much of a member of a set."""
+SHOWN_BYTES_MAX: Final = 2_000
+"""An error shows a member of a set if it has at most this size."""
 
 
 class _Kind(NamedTuple):
@@ -109,7 +109,7 @@ class Pop:
             return [*[self.coder.decode((*self.field, target.key)[0], data) for data in element[:1]], *element[1:]]
         except InvalidRequest as error:
             data = element[0]
-            member = repr(data[:SHOWN_BYTES_MAX]) + "..." * (len(data) > SHOWN_BYTES_MAX)
+            member = repr(data) if len(data) <= SHOWN_BYTES_MAX else f"the member of {len(data):,} bytes"
             call = KINDS[self.name].removal.format(key=target.key, field=self.field, member=member)
             raise InvalidRequest(
                 f"{error}; the element stays. To remove it, use the bucket without a codec: "

@@ -6,21 +6,23 @@ subclass by the rules of the declared class.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 from huton._api.values.classes import CLASSES_MAX, HiddenField, is_record, layout_of
-from huton._api.values.pydantic_models import is_model, is_pydantic_dataclass
+from huton._api.values.pydantic_models import dump_model, is_model, is_pydantic_dataclass, load_model
 from huton._api.values.redaction import (
     Field,
     call_cached,
-    find_redacted,
     has_data,
     has_rules,
     hidden_names,
     is_equal,
     items_of,
+    may_redact,
+    words_of,
 )
 from huton._api.values.type_parts import parts_of
 
@@ -30,12 +32,17 @@ from huton._api.values.type_parts import parts_of
 def check_copy(value: Any, decoded: Any, kind: Any, format_name: str) -> None:
     """Raise ``HiddenField`` if *decoded*, a *kind*, has a hidden field from a part of *value* with another class."""
     has_hidden, models = call_cached(_declared_classes, kind)
-    if not (has_hidden or any(map(type.__subclasses__, models))) or is_equal(value, decoded):
+    is_vague = "pydantic.main" in sys.modules and may_redact(kind)
+    if not (has_hidden or is_vague or any(map(type.__subclasses__, models))) or is_equal(value, decoded):
         return
     pairs = [(value, decoded)]
     for part, copy in pairs:
         if (layout := layout_of(type(copy))) is None:
-            pairs += zip(items_of(part), items_of(copy), strict=False)
+            if len(items := items_of(part)) == len(items_of(copy)) > 0:
+                pairs += zip(items, items_of(copy), strict=True)
+            elif not isinstance(part, str | int | float | None):  # The type does not declare the models in this part.
+                for model in filter(lambda it: is_model(type(it)), _parts(part, in_models=False)):
+                    _check_model(model, format_name)
         elif (own := layout_of(type(part))) is not None:
             fields, copies = own.fields(part), layout.fields(copy)
             for name in hidden_names(part) if own is not layout and is_model(own.kind) else ():
@@ -43,9 +50,24 @@ def check_copy(value: Any, decoded: Any, kind: Any, format_name: str) -> None:
                     problem = f"pydantic writes a {own.kind.__name__} as the declared {layout.kind.__name__}"
                     raise _refusal(problem, (own.kind, name), "declare the subclass", format_name)
             pairs += [(fields.get(name), it) for name, it in copies.items() if name in layout.visible]
-        elif isinstance(part, dict) and (field := _find_given(copy) or find_redacted(copy, type(copy), in_models=True)):
+        elif isinstance(part, dict) and not (is_model(layout.kind) or is_pydantic_dataclass(layout.kind)):
+            copies = layout.fields(copy)
+            pairs += [(it, copies.get(name)) for name, it in layout.texts(part).items()]
+        elif isinstance(part, dict) and _declared_classes(layout.kind)[0] and (key := _unwritten_key(part, copy)):
             problem = f"a dict stands for a {layout.kind.__name__}"
-            raise _refusal(problem, field, "pass an instance of that class", format_name)
+            raise _refusal(problem, (layout.kind, key), "pass an instance of that class", format_name)
+
+
+def _check_model(model: Any, format_name: str) -> None:
+    """Like ``check_copy``, for a *model* that is stored without a declared type."""
+    kind: Any = type(model)
+    if _declared_classes(kind)[0]:
+        try:
+            decoded = load_model(kind, dump_model(model))
+        except Exception:  # The application's serializers and validators can raise anything.
+            return
+        if is_model(type(decoded)):
+            check_copy(model, decoded, kind, format_name)
 
 
 def count_secrets(value: Any) -> int:
@@ -68,14 +90,11 @@ def _declared_classes(kind: Any) -> tuple[bool, list[type]]:
     return any(map(has_rules, [*models, *filter(is_pydantic_dataclass, classes)])), models
 
 
-def _find_given(record: Any) -> Field | None:
-    """Return an excluded field of a model in *record* that has received data."""
-    for part in _parts(record):
-        if (layout := layout_of(type(part))) is not None:
-            for name in layout.names:
-                if name not in layout.visible and _was_given(part, name):
-                    return layout.kind, name
-    return None
+def _unwritten_key(data: dict[Any, Any], record: Any) -> str | None:
+    """Return a key of *data* with a word or number that pydantic does not write for *record*, which *data* has made."""
+    convert = partial(sys.modules["pydantic_core"].to_jsonable_python, by_alias=False, fallback=str, bytes_mode="hex")
+    written = words_of(convert(record))
+    return next((str(key) for key, it in data.items() if not words_of(convert(it)) <= written), None)
 
 
 def _was_given(record: Any, name: str) -> bool:
@@ -84,11 +103,11 @@ def _was_given(record: Any, name: str) -> bool:
     return layout is not None and name in (layout.given(record) or ()) and has_data(item)
 
 
-def _parts(value: Any) -> Iterator[Any]:
+def _parts(value: Any, *, in_models: bool = True) -> Iterator[Any]:
     parts, seen = [value], set()
     for part in parts:
         if id(part) not in seen:
             seen.add(id(part))
             yield part
-            layout = layout_of(type(part))
+            layout = layout_of(type(part)) if in_models or not is_model(type(part)) else None
             parts += items_of(part) if layout is None else layout.fields(part).values()

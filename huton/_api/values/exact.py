@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, Literal
 
+import msgspec
+
 from huton._api.values.classes import CLASSES_MAX, HiddenField, UnknownClass, Unstorable
 from huton._api.values.copies import check_copy
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
@@ -17,11 +19,11 @@ from huton._api.values.patches import Patcher, essential, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
 from huton._api.values.redaction import (
     Field,
-    cannot_redact,
     find_declared,
     find_redacted,
     is_equal,
     may_redact,
+    raises,
     redact,
     refusal,
     reveal_model,
@@ -84,7 +86,7 @@ def dump_exact(
     redacted = None if is_clear else find_redacted(value, kind, in_models=not is_copy and patch is not None)
     if (field := next(iter(patcher.hidden_fields), redacted)) is not None:
         if not keeps_hidden:
-            raise refusal(field, "json", is_needed=cannot_redact(value, kind))
+            raise refusal(field, "json", is_needed=raises(dump_plain, value, kind, "json" if is_lenient else "typed"))
         patch = patch and seal(patch, stored, patcher, has_redacted=redacted is not None)
     if patch is not None:
         with suppress(*[UnknownClass] if is_lenient else []):  # Only the reader may be able to find a class.
@@ -152,7 +154,7 @@ def find_needed(value: object, kind: Any, read: Callable[[Any], object]) -> Fiel
 def check_type(kind: Any, *, is_plain: bool) -> None:
     """Raise ``HiddenField`` if the default or the plain codec would refuse the hidden fields of the type *kind*."""
     if (field := find_declared(kind, is_plain=is_plain)) is not None:
-        raise refusal(field, "json", is_plain=is_plain)
+        raise refusal(field, "json", is_plain=is_plain, is_needed=raises(msgspec.inspect.type_info, field[0]))
 
 
 @lru_cache(CLASSES_MAX)

@@ -47,7 +47,7 @@ from huton._api.values.classes import (
     layout_of,
 )
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
-from huton._api.values.redaction import adds_text, find_transformed
+from huton._api.values.redaction import adds_text, find_transformed, has_data
 
 TEXT_TYPES: Final[Mapping[str, Any]] = {
     kind.__name__: kind
@@ -304,7 +304,8 @@ class Patcher:
                 given = given and given - {name}
             elif patch is not None:
                 patches[name] = patch
-                if name not in layout.visible or (name in (given or ()) and not layout.was_encoded(base, name)):
+                was_dropped = name in (given or ()) and not layout.was_encoded(base, name)
+                if name not in layout.visible or (was_dropped and has_data(value)):
                     self.hidden_fields.append((layout.kind, name))
         if given != layout.given(base):
             return ["fields", patches, sorted(given)]

@@ -19,7 +19,7 @@ import operator
 import re
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta  # noqa: TID251  # reads no clock
 from decimal import Decimal
@@ -81,6 +81,15 @@ def refusal(
     return HiddenField(f"the field {name} is excluded, private or redacted, and may hold a secret: {advice}")
 
 
+def raises(function: Callable[..., object], *arguments: object) -> bool:
+    """Return whether the call fails. A refusal advises a plain codec only after it has tried one."""
+    try:
+        function(*arguments)
+    except Exception:
+        return True
+    return False
+
+
 def redact(value: Any, kind: Any, format_name: str | None) -> Any:
     """Return *value*, a *kind*, or a copy without the data that pydantic would exclude or mask in its dataclasses.
 
@@ -93,11 +102,6 @@ def redact(value: Any, kind: Any, format_name: str | None) -> Any:
     if format_name and (field := find_redacted(value, kind)):
         raise refusal(field, format_name, is_plain=True)
     return value
-
-
-def cannot_redact(value: Any, kind: Any) -> bool:
-    """Return whether a plain codec would refuse *value*, a *kind*."""
-    return find_redacted(redact(value, kind, None), kind) is not None
 
 
 def find_redacted(value: Any, kind: Any = Any, *, in_models: bool = False, required: bool = False) -> Field | None:
@@ -165,8 +169,12 @@ def reveal_model(value: Any) -> object:
 def adds_text(value: Any, known: Any) -> bool:
     """Return whether *value* has a word that *known* lacks. Only a string of digits counts, not a number or a time."""
     own = [it for it in _scalars(value, Any) if not isinstance(it, int | float | Decimal | date | time | timedelta)]
-    words, known_words = (re.findall(r"[^\W_]+", " ".join(map(str, it)).lower()) for it in (own, _scalars(known, Any)))
-    return not set(words) <= set(known_words)
+    return not words_of(own) <= words_of(known)
+
+
+def words_of(value: Any) -> set[str]:
+    """Return the words and numbers in *value*, in lower case."""
+    return set(re.findall(r"[^\W_]+", " ".join(map(str, _scalars(value, Any))).lower()))
 
 
 def find_declared(kind: Any, *, is_plain: bool) -> Field | None:
@@ -355,7 +363,8 @@ class _Rules:
     def transformed_fields(self, record: Any) -> Iterator[str]:
         """Yield the fields of *record* with words that pydantic does not write, as if it encrypts them."""
         for name in self._optional_keys:
-            texts = [it for it in _scalars(getattr(record, name, None), Any) if isinstance(it, str)]
+            scalars = _scalars(getattr(record, name, None), _field_type(self._kind, name, self._declared))
+            texts = [it for it in scalars if isinstance(it, str)]
             if adds_text(texts, next(self._outputs(record, {name: texts}), texts)):
                 yield name
 
@@ -484,7 +493,9 @@ def _scalars(value: Any, kind: Any, in_models: bool = True) -> list[Any]:
             fields = layout.fields(part) if in_models or not is_model(own) else layout.texts(dump_model(part))
             names = layout.visible & getattr(layout_of(base), "visible", layout.visible)
             parts += [(it, _field_type(own, name, declared)) for name, it in fields.items() if name in names]
-        elif isinstance(part, dict | list | tuple | set | frozenset | deque):
+        elif isinstance(part, dict):  # A serializer may drop the keys that have no data.
+            parts += [(each, declared) for pair in part.items() if has_data(pair[1]) for each in pair]
+        elif isinstance(part, list | tuple | set | frozenset | deque):
             parts += [(item, declared) for item in items_of(part)]
         elif any(each.__module__.removesuffix("._local") in _DATA_MODULES for each in own.__mro__[:-1]):
             found.append(part)
@@ -508,7 +519,7 @@ def _spellings(scalar: Any) -> list[Any]:
 
 
 def has_data(value: Any) -> bool:
-    return value is not None and not is_equal(value, "")
+    return value is not None and not (type(value) in (str, bytes, list, tuple, dict, set) and not value)
 
 
 def is_equal(value: Any, other: Any) -> bool:

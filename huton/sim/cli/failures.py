@@ -11,6 +11,7 @@ import click
 
 from huton._util.text import decode_text
 from huton.sim.campaign import CampaignConfig
+from huton.sim.faults.generator import kinds_of
 from huton.sim.mix import fresh_settings
 from huton.sim.options import SECOND, format_duration
 from huton.sim.runner import REAL_NODE_PROFILES, RunReport
@@ -70,7 +71,7 @@ def rerun_arguments(config: CampaignConfig, seed: int) -> list[str]:
     if config.nodes is not None:
         arguments += ["--nodes", str(config.nodes)]
     if config.kinds is not None:
-        arguments += ["--faults", ",".join(config.kinds)]
+        arguments += ["--faults", ",".join(kind for kind in config.kinds if kind in kinds_of(profile, config.tier))]
     return [*arguments, "--beyond-model"] if config.beyond_model else arguments
 
 

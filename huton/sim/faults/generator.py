@@ -112,7 +112,8 @@ def draw_schedule(
         )
         if kinds is None or template.do[0] in kinds
     ]
-    faults = (*draw_faults(rng, loaded_profile, options), *targeted, *draw_permanent_faults(rng, options))
+    drawn = draw_faults(rng, loaded_profile, options, times_min=int(kinds is not None))
+    faults = (*drawn, *targeted, *draw_permanent_faults(rng, options))
     if any(fault.do == "fill_disk" for fault in faults):
         # A member with a full disk compacts its whole log, so a follower may need a snapshot, which is not relayed.
         options = attrs.evolve(options, apart=())
@@ -130,7 +131,10 @@ def _with_kinds(profile: Profile, kinds: tuple[str, ...]) -> Profile:
         attrs.evolve(template, do=tuple([do for do in template.do if do in kinds]), profile=profile.name, chance=1.0)
         for template in profile.templates
     ]
-    return attrs.evolve(profile, core=0.0, templates=tuple(templates))
+    options = dict(profile.options)
+    if isinstance(sizes := options.get(("nodes",)), list):  # A single node has no links that could fail.
+        options["nodes",] = [size for size in sizes if size > 1] or sizes
+    return attrs.evolve(profile, core=0.0, options=options, templates=tuple(templates))
 
 
 # ------------------------------------------------------------------ forced combinations
@@ -297,7 +301,7 @@ def _draw_split_pair(rng: KeyedRandom, options: Options, healthy_quorum: tuple[s
 # ------------------------------------------------------------------ faults
 
 
-def draw_faults(rng: KeyedRandom, profile: Profile, options: Options) -> list[Fault]:
+def draw_faults(rng: KeyedRandom, profile: Profile, options: Options, *, times_min: int = 0) -> list[Fault]:
     """Draw the faults of a run. Each starts before the heal time, at which fault injection ends."""
     templates = (
         attrs.evolve(
@@ -316,7 +320,7 @@ def draw_faults(rng: KeyedRandom, profile: Profile, options: Options) -> list[Fa
     usual = [template for template in chosen if template.times is None]
     faults = []
     for template in rare:
-        for number in range(_draw_value(rng, template.times, "times", template.name)):
+        for number in range(max(times_min, _draw_value(rng, template.times, "times", template.name))):
             id = f"{template.name}.{number + 1}"
             faults.append(_draw_fault(rng, options, template, id, _draw_start(rng, options, template, id)))
     if not usual:

@@ -137,6 +137,12 @@ class Guarded(Open):
     secret: str = Field("", exclude=True)
 
 
+class Team(BaseModel):
+    """Has a model with a hidden field."""
+
+    owner: Guarded
+
+
 @dataclasses.dataclass
 class Shop:
     """Fetches a secret into an attribute that is no field."""
@@ -162,6 +168,9 @@ def masked_json(self, **options):
         declare("Encrypted", secret=(Reversed, ""))(name="ada", secret=SECRET),
         declare("EncryptedData", "pydantic", (Reversed, ""))(name="ada", secret=SECRET),
         declare("Overriding", model_dump=masked_dump, model_dump_json=masked_json)(name="ada", secret=SECRET),
+        declare("OverridingOnce", model_dump=masked_dump)(name="ada", secret=SECRET),
+        Team.model_construct(owner={"name": "ada", "secret": SECRET}),
+        Team.model_construct(owner={"name": "ada", "apiKey": SECRET}),
         Guarded(name="ada", secret=SECRET),
         Shop("ada"),
     ],
@@ -173,7 +182,14 @@ def test_a_secret_that_its_class_would_not_write_is_refused_or_omitted(value, ro
         for declared, each in (kind, value), (list[kind], [value]):
             with suppress(InvalidRequest):
                 assert SECRET not in through(route, prefix, declared, each)[0]
-    assert through(route, "exact-", type(value), value)[1] == value
+    if type(value).__name__ not in ("OverridingOnce", "Team"):
+        assert through(route, "exact-", type(value), value)[1] == value
+
+
+@pytest.mark.parametrize("route", ROUTES[:3])
+def test_a_field_without_data_may_be_omitted(route):
+    kind = declare("Sparse", secret=(list[str] | None, Field(None, exclude_if=lambda it: not it)))
+    assert through(route, "", kind, kind(name="ada", secret=[]))[1].secret == []
 
 
 @pytest.mark.parametrize("route", ROUTES)
