@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NoReturn
 import attrs
 
 import huton
-from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
+from huton._runtime.runs.records import UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import start_alone
@@ -204,8 +204,6 @@ def _unreached(context: Context | AsyncContext, state: State, history: History) 
             names += [] if found and is_replay_log(found[1]) else [name]
     if (awaited := _awaited(state)) is not None and awaited not in reached:
         names.append(awaited)
-    native = [*history.timeouts, *(name for _, name, _ in state.timers or () if TIMEOUT_NAME.fullmatch(name))]
-    names += [name for name in native if name not in attempt.matched_timeouts]
     return list(dict.fromkeys([*names, *context._replay_log.unrepeated()]))
 
 

@@ -106,13 +106,14 @@ class EventTimeout(TaskError, TimeoutError):
 
 
 class ReplayMismatch(TaskError):
-    """The stored error of a workflow whose changed code would end a wait differently than the run has seen it end.
+    """The stored error of a workflow that cannot be replayed safely with the worker's code.
 
-    A workflow with ``strict=True`` also gets it if a replay would skip a saved step, or finish a call that it had
-    cancelled, or if the run has an argument that the worker's function lacks.
+    That code would end a wait differently than the run has seen it end, or its async body uses a timer or I/O outside a
+    step. Unless it has ``strict=False``, a workflow also gets this error if a replay would skip a saved step, or finish
+    a call that it had cancelled, or if the run has an argument that the worker's function lacks.
 
     The workflow cannot catch it. The run stays ready and keeps its tries. Workers replay it at least once a minute, so
-    it continues after a rollback. ``huton tasks replay`` finds such runs before a deployment.
+    it continues after a rollback or a correction. ``huton tasks replay`` finds such runs before a deployment.
     """
 
 

@@ -4,27 +4,52 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from concurrent.futures import Future
+from contextlib import (
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 import attrs
 import trio
 
 import huton
 from huton._runtime.runs.records import Call, evolve
-from huton._util.exception_groups import leaves
 from huton._util.system.annotations import signature_of
-from huton.tasks._calls.attempt import Attempt, current_attempt, log
+from huton.tasks._calls.attempt import Attempt, current_attempt, log, running_step
 from huton.tasks._calls.connection import Hooks
+from huton.tasks._calls.functions import context_changes, is_in_event_loop
 from huton.tasks._calls.functions import is_async as is_async_function
-from huton.tasks._calls.loops import shared_loop
-from huton.tasks._calls.runtimes import TRIO, current_runtime
-from huton.tasks._calls.supervisor import Supervisor
+from huton.tasks._calls.loops import Loop, drive, shared_loop
+from huton.tasks._calls.runtimes import BLOCKING, TRIO, current_runtime
+from huton.tasks._calls.supervisor import POLL_S, Supervisor
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import TaskTimeout
 
-__all__ = ["FailedRun", "check_hook", "failure_task", "lifespan", "with_headers", "wrap"]
+__all__ = [
+    "FailedRun",
+    "StepHooks",
+    "around_replays",
+    "check_hook",
+    "failure_task",
+    "lifespan",
+    "split",
+    "with_headers",
+    "wrap",
+]
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+Hook: TypeAlias = Callable[..., Any]
+_Inner: TypeAlias = Callable[[], AbstractContextManager[object]]
 
 HEADERS_CHARACTERS_MAX: Final = 16_384
 
@@ -87,86 +112,209 @@ def with_headers(hooks: Hooks, call: Call) -> Call:
     return evolve(call, headers=headers)
 
 
-# ---------------------------------------------------------------------- around a try
+# ---------------------------------------------------------------------- around a try or a step
 
 
-def wrap(
-    hooks: Sequence[Callable[..., Any]], attempt: Attempt, call: Callable[[], Any], is_async: bool
-) -> Callable[[], Any]:
-    """Return *call* within the generators *hooks*. The first is the outermost."""
-    for hook in reversed(hooks):
-        if is_async:
-            call = partial(_await_within, hook, attempt, call)
-        elif not inspect.isasyncgenfunction(hook):
-            call = partial(_call_within, hook, attempt, call)
-    return call
+def around_replays(hook: F) -> F:
+    """Let the ``around`` *hook* surround each whole try of a workflow too. It must hold nothing that a step needs."""
+    vars(hook)["is_around_replays"] = True
+    return hook
 
 
-def _call_within(hook: Callable[..., Any], attempt: Attempt, call: Callable[[], Any]) -> Any:
-    with _Try(attempt) as it, contextmanager(hook)(attempt.run), it.function():
-        it.result = call()
-    return it.result
+def split(hooks: Sequence[Hook], is_workflow: bool) -> tuple[list[Hook], list[Hook]]:
+    """Return the ``around`` *hooks* for a try, and those for each step."""
+    for_steps = [each for each in hooks if is_workflow and not hasattr(each, "is_around_replays")]
+    return [each for each in hooks if each not in for_steps], for_steps
 
 
-async def _await_within(hook: Callable[..., Any], attempt: Attempt, call: Callable[[], Awaitable[Any]]) -> Any:
-    with _Try(attempt) as it:
-        if inspect.isasyncgenfunction(hook):
-            async with asynccontextmanager(hook)(attempt.run):
-                with it.function():
-                    it.result = await call()
-        else:
-            with contextmanager(hook)(attempt.run), it.function():
-                it.result = await call()
-    return it.result
+def wrap(hooks: Sequence[Hook], attempt: Attempt, call: Callable[[], Any], is_async: bool) -> Callable[[], Any]:
+    """Return *call*, the function of a try, within the generators *hooks*. The first is the outermost."""
+    if not hooks:
+        return call
+    enter = partial(_await_within if is_async else _call_within, attempt=attempt)
+    return partial(enter, hooks, call, partial(_reporting, attempt))
 
 
-class _Try:
-    """Surrounds a hook. It hides a workflow's wait from the hook, and raises an error that the hook has swallowed."""
+class StepHooks:
+    """The *hooks* of the steps in one replay. *loop* is the worker's if the workflow is async.
 
-    def __init__(self, attempt: Attempt) -> None:
-        self.result: Any = None
+    Hooks always start from the context variables that the replay began with, so they never see their own. A step gets
+    what they set, and then what the body has set.
+    """
+
+    def __init__(self, hooks: Sequence[Hook], attempt: Attempt, loop: Loop | None = None) -> None:
+        self._hooks: Final = hooks
         self._attempt: Final = attempt
-        self._enqueue_once: Final = attempt.enqueue_once
+        self._loop: Final = loop
+        self._outside: Final = copy_context()
+        self._body = self._outside
+
+    async def prepare_body(self) -> None:
+        """Enter and leave the hooks, and give the caller the context variables as they were at the ``yield``."""
+        context, attempt = self._outside.copy(), self._attempt
+        context.run(running_step.set, "")  # What a hook enqueues is no step of the workflow.
+        before = context.copy()
+
+        async def capture() -> Context:
+            return copy_context()
+
+        if self._loop is None:
+            inside = context.run(_call_within, self._hooks, copy_context, nullcontext, attempt)
+        else:
+            inside = await drive(_await_within(self._hooks, capture, nullcontext, attempt), context.run)
+        for variable, value in context_changes(before, inside):
+            variable.set(value)
+        self._body = copy_context()
+
+    def around(self, function: Callable[[], Any], *, may_await: bool) -> HookedStep:
+        """Return the step whose tries each call *function* within the hooks."""
+
+        def call() -> Any:
+            context, inner = self._prepare(self._outside, step)
+            loop = None if is_in_event_loop() else self._loop
+            value = context.run(_call_within, self._hooks, function, inner, self._attempt, loop)
+            return await_result(lambda: value) if may_await and inspect.isawaitable(value) else value
+
+        async def await_result(start: Callable[[], Awaitable[Any]] = function) -> Any:
+            context, inner = self._prepare(self._outside, step)
+            return await drive(_await_within(self._hooks, start, inner, self._attempt), context.run)
+
+        step = HookedStep(await_result if may_await and inspect.iscoroutinefunction(function) else call)
+        return step
+
+    def call_in_transaction(self, function: Callable[[], Any]) -> Any:
+        """Call *function* within the plain hooks. Async ones cannot wait here, so it gets their variables instead."""
+        has_async = self._loop is not None and any(map(inspect.isasyncgenfunction, self._hooks))
+        context, inner = self._prepare(self._body if has_async else self._outside, HookedStep(function))
+        return context.run(_call_within, self._hooks, function, inner, self._attempt)
+
+    def _prepare(self, start: Context, step: HookedStep) -> tuple[Context, _Inner]:
+        """Return the context for the hooks of the calling *step*, and what surrounds its function within them."""
+        changes, context = context_changes(self._body, copy_context()), start.copy()
+        context.run(running_step.set, running_step.get())
+
+        @contextmanager
+        def inner() -> Iterator[None]:
+            with _setting(changes):
+                yield
+            if step.is_abandoned:
+                raise TaskTimeout("the step exceeded its time limit")
+
+        return context, inner
+
+
+@attrs.define
+class HookedStep:
+    """The *function* of a step, within its hooks. If it *is_abandoned*, nothing saves the result of a running call."""
+
+    function: Callable[[], Any]
+    is_abandoned: bool = False
+
+
+def _call_within(
+    hooks: Sequence[Hook], call: Callable[[], Any], inner: _Inner, attempt: Attempt, loop: Loop | None = None
+) -> Any:
+    """Call *call* within *hooks* and then *inner*. Async hooks run in *loop*, and are skipped without one."""
+    ending = _Ending()
+    with ExitStack() as stack:
+        for hook in hooks:
+            if not inspect.isasyncgenfunction(hook):
+                ending.enter(stack, contextmanager(hook)(attempt.run))
+            elif loop is not None:
+                ending.enter(stack, _held_in(loop, hook, attempt))
+        stack.enter_context(inner())
+        ending.result = call()
+    return ending.result
+
+
+async def _await_within(
+    hooks: Sequence[Hook], call: Callable[[], Awaitable[Any]], inner: _Inner, attempt: Attempt
+) -> Any:
+    ending = _Ending()
+    async with AsyncExitStack() as stack:
+        for hook in hooks:
+            if inspect.isasyncgenfunction(hook):
+                stack.push(ending.raise_again)
+                await stack.enter_async_context(asynccontextmanager(hook)(attempt.run))
+                stack.push(ending.note)
+            else:
+                ending.enter(stack, contextmanager(hook)(attempt.run))
+        stack.enter_context(inner())
+        ending.result = await call()
+    return ending.result
+
+
+class _Ending:
+    """How a function within hooks has ended. A hook can replace an error, but cannot suppress it."""
+
+    def __init__(self) -> None:
+        self.result: Any = None
         self._error: BaseException | None = None
 
-    def __enter__(self) -> _Try:
-        self._attempt.enqueue_once = None  # What a hook enqueues is no step of the workflow.
-        return self
+    def enter(self, stack: ExitStack | AsyncExitStack, hook: AbstractContextManager[object]) -> None:
+        stack.push(self.raise_again)
+        stack.enter_context(hook)
+        stack.push(self.note)
 
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, Exception) and self._attempt.waits:
-            self._attempt.refusal = error
+    def note(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self._error = error
+
+    def raise_again(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if error is None and self._error is not None:
             raise self._error
 
-    @contextmanager
-    def function(self) -> Iterator[None]:
-        """Surround the task's function."""
-        self._attempt.enqueue_once = self._enqueue_once
-        try:
-            with _raising_timeout(self._attempt):
-                yield
-        except BaseException as error:
-            self._error, attempt = error, self._attempt
-            is_waiting = attempt.waits and attempt.refusal is None and not attempt.is_timed_out
-            if not is_waiting and not all(isinstance(each, Suspended) for each in leaves(error)):
-                raise
-        finally:
-            self._attempt.enqueue_once = None
+
+@contextmanager
+def _held_in(loop: Loop, hook: Hook, attempt: Attempt) -> Iterator[None]:
+    """Run the async *hook* in a task of *loop*, around a block of the calling thread."""
+    entered, ended, before = Future[Context](), Future[None](), copy_context()
+
+    async def hold() -> None:
+        async with asynccontextmanager(hook)(attempt.run):
+            entered.set_result(copy_context())
+            await loop.runtime.event_of(ended).wait()
+            ended.result()
+
+    event = BLOCKING.event_of(entered, held := loop.submit(hold).future)
+    while not event.wait(POLL_S):
+        if attempt.is_over and held.cancel():  # The loop may have ended.
+            raise Suspended
+    if not entered.done():
+        held.result()
+    try:
+        with _setting(context_changes(before, entered.result())):
+            yield
+    except BaseException as error:
+        ended.set_exception(error)
+    else:
+        ended.set_result(None)
+    held.result()
 
 
 @contextmanager
-def _raising_timeout(attempt: Attempt) -> Iterator[None]:
-    """Raise ``TaskTimeout`` if the try has failed with it, however the function has ended since."""
+def _setting(changes: Sequence[tuple[ContextVar[Any], Any]]) -> Iterator[None]:
+    with ExitStack() as stack:
+        for variable, value in changes:
+            stack.callback(variable.reset, variable.set(value))
+        yield
+
+
+@contextmanager
+def _reporting(attempt: Attempt) -> Iterator[None]:
+    """Show the hooks how a try has really ended, whatever its function has raised since."""
     cause = None
     try:
         yield
     except BaseException as error:
-        if not attempt.is_timed_out or isinstance(error, TaskTimeout | GeneratorExit | KeyboardInterrupt):
+        if isinstance(error, TaskTimeout | GeneratorExit | KeyboardInterrupt):
+            raise
+        if not attempt.is_timed_out and not attempt.waits:
             raise
         cause = error
     if attempt.is_timed_out:
         raise TaskTimeout("the task exceeded its time limit") from cause
+    if attempt.refusal is not None:
+        raise attempt.refusal
 
 
 # ---------------------------------------------------------------------- around a worker
@@ -187,7 +335,6 @@ def lifespan(hooks: Hooks, supervisor: Supervisor) -> Iterator[None]:
     try:
         yield
     finally:
-        supervisor.threads.close()
         for hook in reversed(hooks.on_stop):
             try:
                 call(hook)

@@ -28,7 +28,6 @@ import trio.testing
 
 import huton
 from huton._runtime.runs.records import State, keys_of
-from huton._util.system.observed_loop import ObservedLoop
 from huton.tasks import Run, Tasks
 from huton.tasks._calls.attempt import current_attempt
 from huton.tasks._calls.connection import Connection
@@ -268,8 +267,7 @@ class Memory:
         async def start():
             await asyncio.Task((context := copy_context()).run(main), context=context)
 
-        loop = _Loop if self._style == "awork" else _Observed
-        with asyncio.Runner(loop_factory=lambda: loop(Selector())) as runner:
+        with asyncio.Runner(loop_factory=lambda: _Loop(Selector())) as runner:
             runner.get_loop().run_until_complete(start())
 
     def run_trio(self, main):
@@ -289,8 +287,6 @@ class _Loop(asyncio.SelectorEventLoop):
         """Leave that to ``close``. asyncio would use a real thread, for which the virtual clock does not wait."""
 
 
-class _Observed(ObservedLoop, _Loop):
-    pass
 
 
 async def _offload(runtime, function):

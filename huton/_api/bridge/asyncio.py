@@ -7,7 +7,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, NoReturn, ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from huton._api.bridge.call_queue import CallQueue
@@ -25,12 +25,14 @@ from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
 
 __all__ = [
+    "IsolatedLoop",
     "TaskBlock",
     "call",
     "checkpoint",
     "commit",
     "current_task",
     "exit_lock_block",
+    "is_isolated",
     "iterate",
     "join",
     "leadership_terms",
@@ -47,6 +49,22 @@ _queues: Final[WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue]] = Weak
 _starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment], asyncio.Future[Any]]] = (
     WeakValueDictionary()
 )
+
+
+class IsolatedLoop(asyncio.AbstractEventLoop):
+    """An event loop whose tasks may do no I/O, such as that of a workflow's body."""
+
+    def refuse(self, activity: str) -> NoReturn:
+        """End the calling task, which does *activity*."""
+        raise NotImplementedError
+
+
+def is_isolated() -> bool:
+    """Return whether the caller runs in an ``IsolatedLoop``."""
+    try:
+        return isinstance(asyncio.get_running_loop(), IsolatedLoop)
+    except RuntimeError:
+        return False
 
 
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -186,12 +204,14 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 def _check_asyncio() -> None:
     try:
-        asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
     except RuntimeError:
         raise WrongThread(
             "huton.aio needs a running asyncio event loop: use huton.open under trio, or "
             "huton.sync.open without an event loop"
         ) from None
+    if isinstance(loop, IsolatedLoop):
+        loop.refuse("awaits a call of huton outside a step: move it into context.step or context.transact")
 
 
 # Locks on asyncio: a block is cancelled when its lock is lost.

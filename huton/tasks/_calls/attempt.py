@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 import huton
+from huton._api.bridge.asyncio import is_isolated
 from huton._runtime.backend.simulation_hook import report_try
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
@@ -22,7 +23,6 @@ from huton._util.exception_groups import leaves
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
-from huton.tasks._calls.overruns import Overrun, Watchdog
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import Runtime, start_thread
 from huton.tasks._calls.unwinding import Suspended
@@ -103,29 +103,25 @@ class Attempt:
         has_abandoned_step: whether a step has exceeded its own time limit, and may have left a thread behind.
         is_async: whether the function is a coroutine function.
         is_killable: whether another process kills such a thread after the try.
-        watchdog: enforces the time limits of the steps that must run in the thread of their hooks.
-        overrun: the step that this replay must take over from an earlier call in the same try.
-        spent_s: how much of the try's time limit such calls have used.
         was_delayed: whether a request had to be repeated because huton was unavailable or full.
         blocked_s: for how long other tasks have blocked the function's event loop.
         awaits_run: whether the function is blocked in ``Run.result``.
         final_errors: the errors that every try would raise again.
         waits: what a workflow must wait for; see ``Waits``.
         refusal: why the workflow, which has unwound, must fail or stop instead of waiting.
-        must_replay: whether it has unwound too early, and must not wait.
         replay_log: None outside a workflow.
         deadlines: each error that has left a block of ``Context.timeout``, with the deadline of that block.
-        matched_timeouts: the names of the stored timeouts that the workflow still has.
         new_steps: in a dry run, the steps that it would have begun. Otherwise None.
         deliveries: how many events and results the workflow knows of.
         has_children: whether the workflow has started any.
         failures: the steps that have failed. They are saved only if the function carries on regardless.
         raised: each error that reports a failed step, child or wait, with that step.
         handled: how many of *raised* the workflow has reacted to, by beginning another step.
-        coroutines: those of the running asyncio tasks that an async workflow has started, if its loop reports them.
         enqueued: the ids of the runs that the workflow has enqueued, and gets again in each replay.
         failed_runs: each error that reports the failure of one of those, with its id.
         enqueue_once: see ``Task.enqueue``; None outside a workflow.
+        call_in_worker: in an async workflow, runs an operation of its body in the worker's event loop.
+        cancelled_children: by the name of an expiry, the names of the children that it has cancelled.
         known: the run's records as of this attempt's last commit.
         activity: makes ``is_active`` true within its block.
     """
@@ -148,19 +144,14 @@ class Attempt:
     has_abandoned_step: bool = False
     is_async: bool = False
     is_killable: bool = False
-    watchdog: Watchdog | None = None
-    overrun: Overrun | None = None
-    spent_s: float = 0
     was_delayed: bool = False
     blocked_s: float = 0
     awaits_run: bool = False
     final_errors: list[BaseException] = attrs.Factory(list)
     waits: dict[tuple[StepKind, str], float | None] = attrs.Factory(dict)
     refusal: Exception | None = None
-    must_replay: bool = False
     replay_log: ReplayLog | None = None
     deadlines: list[tuple[BaseException, float]] = attrs.Factory(list)
-    matched_timeouts: set[str] = attrs.Factory(set)
     new_steps: list[str] | None = None
     deliveries: int = 0
     has_children: bool = False
@@ -169,9 +160,10 @@ class Attempt:
     handled: int = 0
     enqueued: set[str] = attrs.Factory(set)
     failed_runs: list[tuple[BaseException, str]] = attrs.Factory(list)
-    coroutines: dict[object, None] | None = None
     # Any: a ``Task``, which is defined on top of this module.
     enqueue_once: Callable[[Runtime, Any, Call], Awaitable[str]] | None = None
+    call_in_worker: Callable[[Callable[[Runtime], Awaitable[Any]]], Any] | None = None
+    cancelled_children: dict[str, list[str]] = attrs.Factory(dict)
     known: Known = attrs.field(init=False)
     activity: Activity = attrs.Factory(Activity)
 
@@ -185,13 +177,6 @@ class Attempt:
     def is_active(self) -> bool:
         """Whether the function, or a thread that it has started through its event loop, is still running."""
         return bool(self.activity.blocks)
-
-    def successor(self, overrun: Overrun, spent_s: float) -> Attempt:
-        """Return the attempt that continues this try by a replay. This one stays with the thread of *overrun*."""
-        kept = ("logger", "check", "name", "tries_left", "limiter", "was_delayed", "has_children", "activity")
-        successor = Attempt(self.connection, self.id, self.token, **{name: getattr(self, name) for name in kept})
-        successor.has_abandoned_step, successor.overrun, successor.spent_s = True, overrun, spent_s
-        return successor
 
     def finish_in_thread(self, function: Callable[[], object]) -> None:
         """Call *function* in the background. ``is_active`` is true from now until it has ended."""
@@ -271,8 +256,14 @@ class Attempt:
             state = self.own(store.state(self.id))
             store.save(self.id, state, attrs.evolve(state, **fields))
 
-        with huton.outside_transaction():
-            await self.commit_from_task(runtime, change)
+        async def commit(runtime: Runtime) -> None:
+            with huton.outside_transaction():
+                await self.commit_from_task(runtime, change)
+
+        if self.call_in_worker is not None and is_isolated():
+            self.call_in_worker(commit)
+        else:
+            await commit(runtime)
 
 
 def _replaced_by(error: BaseException) -> BaseException | None:

@@ -11,13 +11,14 @@ import inspect
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from functools import partial, wraps
 from typing import Any, Final
 
 import trio
 
 import huton
+from huton._api.bridge.asyncio import IsolatedLoop
 from huton._util.system.annotations import resolve, signature_of
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.values import check_result_type, dump, is_decorated, load
@@ -217,7 +218,7 @@ def adapt(function: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(function)
     def adapted(*args: Any, **kwargs: Any) -> Any:
         call = partial(function, *args, **kwargs)
-        return _await_wrapper(call) if _is_in_event_loop() else call()
+        return _await_wrapper(call) if is_in_event_loop() else call()
 
     return adapted
 
@@ -236,7 +237,12 @@ async def _await_wrapper(call: Callable[[], Any]) -> Any:
 
 def _with_context_changes(call: Callable[[], Any]) -> tuple[Any, list[tuple[ContextVar[Any], Any]]]:
     before, value = copy_context(), call()
-    return value, [(key, item) for key, item in copy_context().items() if key not in before or before[key] is not item]
+    return value, context_changes(before, copy_context())
+
+
+def context_changes(before: Context, after: Context) -> list[tuple[ContextVar[Any], Any]]:
+    """Return the variables that have another value *after*, each with that value."""
+    return [(key, item) for key, item in after.items() if key not in before or before[key] is not item]
 
 
 def _layers(function: Any) -> list[Any]:
@@ -252,9 +258,8 @@ def _is_declared_async(function: object) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
-def _is_in_event_loop() -> bool:
-    for current in (asyncio.get_running_loop, trio.lowlevel.current_task):
-        with suppress(RuntimeError):
-            current()
-            return True
-    return False
+def is_in_event_loop() -> bool:
+    """Return whether the caller runs in an event loop that can wait for a thread. A workflow's body cannot."""
+    with suppress(RuntimeError):
+        return not isinstance(asyncio.get_running_loop(), IsolatedLoop)
+    return trio.lowlevel.in_trio_task()

@@ -20,7 +20,6 @@ import attrs
 import huton
 from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.runtimes import ASYNCIO, AsyncRuntime, Spawn, call_into, current_runtime, start_thread
-from huton.tasks._calls.subtasks import begin_subtask
 
 BLOCKED_S: Final = 0.05
 """A task that keeps the loop for longer than this has blocked it."""
@@ -85,8 +84,18 @@ class Loop:
 
     def start(self, attempt: Attempt, function: Callable[[], Awaitable[Any]]) -> tuple[Running, Callable[[], float]]:
         """Start *function* from any thread. Also return a function that says for how long others have blocked it."""
-        running, context, share = Running(), copy_context(), _Share(self, attempt, self._total_blocked_s())
+        context, share = copy_context(), _Share(self, attempt, self._total_blocked_s())
         context.run(_share.set, share)
+
+        def blocked_s() -> float:
+            holder = self.holder
+            return (self._blocked_s if holder and holder[0] is attempt else self._total_blocked_s()) - share.excluded_s
+
+        return context.run(self.submit, function), blocked_s
+
+    def submit(self, function: Callable[[], Awaitable[Any]]) -> Running:
+        """Start *function* from any thread, with a copy of the caller's context."""
+        running, context = Running(), copy_context()
 
         def spawn() -> None:
             try:
@@ -94,12 +103,8 @@ class Loop:
             except RuntimeError:  # The worker has stopped.
                 running.cancel()
 
-        def blocked_s() -> float:
-            holder = self.holder
-            return (self._blocked_s if holder and holder[0] is attempt else self._total_blocked_s()) - share.excluded_s
-
         self._portal(spawn)
-        return running, blocked_s
+        return running
 
     def call(self, function: Callable[[], Awaitable[Any]]) -> None:
         """Run *function*, which is part of no attempt, and block the calling thread until it has ended."""
@@ -141,16 +146,19 @@ class _Share:
 _share: Final[ContextVar[_Share | None]] = ContextVar("share", default=None)
 
 
+def _metered(awaitable: Awaitable[Any]) -> Awaitable[Any]:
+    return awaitable if (share := _share.get()) is None else drive(awaitable, partial(share.loop._step, share))
+
+
 @types.coroutine
-def _metered(awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
+def drive(awaitable: Awaitable[Any], step: Callable[..., Any]) -> Generator[Any, Any, Any]:
+    """Await *awaitable*, and resume it each time through ``step(resume, value)``."""
     steps = awaitable.__await__()
-    if (share := _share.get()) is None:
-        return (yield from steps)
     resume: Callable[[Any], Any] = steps.send
     value: object = None
     while True:
         try:
-            request = share.loop._step(share, resume, value)
+            request = step(resume, value)
         except StopIteration as stop:
             return stop.value
         try:
@@ -198,32 +206,18 @@ def adopt_running_loop() -> None:
     loop.set_task_factory(_create_task)
 
 
-def is_adopted() -> bool:
-    """Return whether the running asyncio loop reports new tasks to ``Attempt.coroutines``."""
-    return asyncio.get_running_loop().get_task_factory() is _create_task
-
-
 def _create_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-    if (attempt := current_attempt.get()) is None or not isinstance(coroutine, types.CoroutineType):
+    if current_attempt.get() is None or not isinstance(coroutine, types.CoroutineType):
         return asyncio.Task(coroutine, loop=loop, **options)
-    is_own = (
-        coroutine.cr_frame is not None
-        and coroutine.cr_frame.f_globals.get("__name__") == "huton.tasks._workflows.branches"
-    )
-    known = {} if attempt.coroutines is None or is_own else attempt.coroutines
 
     async def run() -> Any:
-        if known is attempt.coroutines:
-            begin_subtask(coroutine)
         return await _metered(coroutine)
 
-    def forget(_task: object) -> None:
-        known.pop(coroutine, None)
+    def close(_task: object) -> None:
         with suppress(RuntimeError, ValueError):
             coroutine.close()  # It never began if the task was cancelled at once.
 
-    known[coroutine] = None
-    (task := asyncio.Task(run(), loop=loop, **options)).add_done_callback(forget)
+    (task := asyncio.Task(run(), loop=loop, **options)).add_done_callback(close)
     return task
 
 
@@ -231,15 +225,10 @@ def start_alone(runtime: AsyncRuntime, attempt: Attempt, function: Callable[[], 
     """Start *function* in an event loop of its own."""
     running = Running()
 
-    async def main() -> None:
-        if runtime is ASYNCIO:
-            asyncio.get_running_loop().set_task_factory(_create_task)
-        await running.run(function)
-
     def run() -> None:
         with attempt.activity:  # Closing the loop waits for the threads that the function has started.
             _share.set(None)
-            runtime.run(main)
+            runtime.run(partial(running.run, function))
 
     start_thread(run)
     return running

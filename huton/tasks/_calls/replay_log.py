@@ -11,11 +11,9 @@ are modules of ``huton.tasks._workflows``.
     frontier/NAME/last   the one of those that has ended last
     last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
     enqueue/N            the task, name and arguments of an interrupted call (``enqueues``)
-    point/PLACE          a snapshot of the native timeouts that were running there (``timeouts``)
-    expiry/NAME          what the expiry of one of those did
-    polling/STEP         the deadline of a native timeout around a step that polls (``unfollowed``)
-    suspend_delay        for how many seconds to wait for futures of unknown origin (``branches``)
-    idle                 how many of those futures have never ended
+    point/PLACE          stored by versions up to 0.8: the timeouts of asyncio and trio there (``native_timeouts``)
+    expiry/NAME          stored by the same versions: what the expiry of one of those did
+    native/NAME          the one of those that the block NAME has taken over
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
     optional/NAME        true for a call of ``enqueue`` that a replay may skip, or ``BEFORE_RETRY``
     abandoned/N          the name of a call that the workflow has cancelled
@@ -94,6 +92,9 @@ class ReplayLog:
         """Return the name of the step that has caused the existing entry *key*, or an empty string."""
         _, *cause = self._pages[self._numbers[key]][key]
         return str(cause[1]) if cause else ""
+
+    def keys(self, prefix: str) -> list[str]:
+        return [key for key in self._numbers if key.startswith(prefix)]
 
     def interruptions(self) -> Iterator[str]:
         """Yield the keys of the waits that were interrupted."""

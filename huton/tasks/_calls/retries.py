@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
@@ -27,8 +26,7 @@ import trio
 
 from huton._runtime.runs.records import derive_id
 from huton._util.exception_groups import leaves
-from huton.tasks._calls.attempt import Attempt, report_error, running_step
-from huton.tasks._calls.overruns import Overrun, Watchdog
+from huton.tasks._calls.attempt import Attempt, report_error
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks._calls.supervisor import POLL_S, has_lost_lease
 from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
@@ -124,15 +122,12 @@ class StepTries:
         number, running, called_in = 1, Future[Any](), 1
         while True:
             try:
-                if (overrun := self._take_overrun()) is not None:
-                    number, running, called_in = overrun.number, overrun.call, overrun.number
-                    raise self._timed_out()
                 if self.timeout is None:
                     value = function()
                 else:
                     # A thread cannot be stopped, so the next try waits for the same call.
                     if number == 1 or not _may_succeed(running):
-                        running, called_in = self._start(function, self.timeout, number), number
+                        running, called_in = start_thread(self.attempt.activity(function)), number
                     value = self._result(running)
                 return self._await(function, value, number) if inspect.isawaitable(value) else value
             except Exception as error:
@@ -172,29 +167,9 @@ class StepTries:
             raise DeadlinePassed
         return left
 
-    def _take_overrun(self) -> Overrun | None:
-        """Return the call that this step has begun before the workflow moved to this thread, if any."""
-        if (overrun := self.attempt.overrun) is None or self._watchdog() is None:
-            return None
-        self.attempt.overrun = None
-        # If the step's name changes in each replay, the result may belong to another step.
-        return overrun if overrun.step == running_step.get() else attrs.evolve(overrun, number=1, call=Future())
-
-    def _watchdog(self) -> Watchdog | None:
-        watchdog = self.attempt.watchdog
-        return watchdog if watchdog is not None and watchdog.thread is threading.current_thread() else None
-
     def _may_repeat(self, waits: int) -> bool:
         """Return whether the workflow's next try should repeat a hung call, for which *waits* tries only waited."""
         return self.attempt.is_killable and self.attempt.run is not None and self.attempt.run.attempt <= waits
-
-    def _start(self, function: Callable[[], Any], timeout: float, number: int) -> Future[Any]:
-        def on_expiry() -> None:
-            self.attempt.is_over = self.attempt.has_abandoned_step = True
-
-        if (watchdog := self._watchdog()) is not None:
-            return watchdog.call(function, timeout, running_step.get(), number, on_expiry)
-        return start_thread(self.attempt.activity(function))
 
     def _result(self, running: Future[Any]) -> Any:
         if not BLOCKING.event_of(running).wait(self.timeout):

@@ -22,14 +22,13 @@ from contextlib import (
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import trio
 
 import huton.aio
 import huton.sync
-from huton._util.system.observed_loop import new_event_loop
 
 T = TypeVar("T")
 
@@ -111,10 +110,6 @@ class AsyncRuntime(Runtime, ABC):
     @abstractmethod
     def current_task(self) -> object: ...
 
-    @abstractmethod
-    async def time_out(self) -> NoReturn:
-        """End the caller as the timeout around it would."""
-
 
 class _Asyncio(AsyncRuntime):
     _closing: Final = WeakSet[asyncio.AbstractEventLoop]()
@@ -153,7 +148,7 @@ class _Asyncio(AsyncRuntime):
             return await watch.next()
 
     def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        with asyncio.Runner() as runner:
             loop = runner.get_loop()
             task = loop.create_task(main())
             try:
@@ -195,9 +190,6 @@ class _Asyncio(AsyncRuntime):
 
     def current_task(self) -> object:
         return asyncio.current_task()
-
-    async def time_out(self) -> NoReturn:
-        raise TimeoutError
 
 
 class _Trio(AsyncRuntime):
@@ -247,11 +239,6 @@ class _Trio(AsyncRuntime):
 
     def current_task(self) -> object:
         return trio.lowlevel.current_task()
-
-    async def time_out(self) -> NoReturn:
-        if trio.current_effective_deadline() < inf:
-            await trio.sleep_forever()
-        raise TimeoutError
 
 
 BLOCKING: Final = Runtime()

@@ -26,7 +26,6 @@ from huton._runtime.runs.records import State, busy_key, evolve
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import Loop, Running, shared_loop, start_alone
-from huton.tasks._calls.overruns import Overrun, ReusedThreads
 from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
 from huton.tasks._calls.unwinding import restore_trace
 from huton.tasks.errors import TaskTimeout
@@ -86,7 +85,6 @@ class Supervisor:
 
     Attributes:
         loop: the event loop of the worker's caller, if all functions must run in it or in its threads.
-        threads: run the plain functions that a watchdog may give up. Close them after the last try.
     """
 
     def __init__(
@@ -99,7 +97,6 @@ class Supervisor:
     ) -> None:
         self.loop: Loop | None = None
         self.library: Final = library
-        self.threads: Final = ReusedThreads()
         self._abandoned_max: Final = abandoned_max
         self._give_up: Final = give_up
         self._report_limit: Final = report_limit
@@ -113,11 +110,7 @@ class Supervisor:
         return (watched := self._watched.get(run_id)) is not None and watched.attempt.is_active
 
     async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> _Ending:
-        """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it.
-
-        If the result is an ``Overrun``, call this again for ``Attempt.successor``. If it is still
-        ``attempt.overrun``, the replay could not reach the step beside its old thread.
-        """
+        """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it."""
         attempt.is_async, attempt.is_killable = function.is_async, self._report_limit is not None
         watched, timeout = (
             _Watched(attempt, state, attempt.connection.node()),
@@ -132,9 +125,8 @@ class Supervisor:
         outer = current_attempt.set(attempt)
         try:
             if report is not None:
-                report(max(0, timeout - attempt.spent_s))
-            call = self._call_beside_step if attempt.overrun is not None and attempt.is_active else self._call
-            return await call(runtime, watched, function, timeout if report is None else inf)
+                report(timeout)
+            return await self._call(runtime, watched, function, timeout if report is None else inf)
         finally:
             attempt.is_over = True
             with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
@@ -144,7 +136,7 @@ class Supervisor:
 
     def dismiss(self, attempt: Attempt) -> None:
         """Record that *attempt* has ended, although its function may not have."""
-        if (watched := self._watched.get(attempt.id)) is not None and watched.attempt.activity is attempt.activity:
+        if (watched := self._watched.get(attempt.id)) is not None and watched.attempt is attempt:
             if attempt.is_lost or attempt.is_timed_out or attempt.has_abandoned_step:
                 watched.is_dismissed = True
             else:
@@ -175,53 +167,29 @@ class Supervisor:
             watched.state = evolve(watched.state, lease=EXIT_S)
             self._renew(watched)
 
-    async def _call_beside_step(
-        self, runtime: Runtime, watched: _Watched, function: Function, timeout: float
-    ) -> _Ending:
-        """Like ``_call``. A replay that fails before its step may lack a lock, so repeat it once the step has ended."""
-        attempt = watched.attempt
-        deadline = time.monotonic() + timeout - attempt.spent_s
-        result, failure = await self._call(runtime, watched, function, timeout)
-        if (overrun := attempt.overrun) is None or failure is None or attempt.is_over or attempt.waits:
-            return result, failure
-        attempt.logger.warning("%s: %s Its replay has raised %r", attempt, _describe_blocked(overrun), failure)
-        while attempt.is_active and not attempt.is_killable:
-            attempt.is_timed_out, attempt.is_lost = time.monotonic() >= deadline, has_lost_lease(attempt)
-            if attempt.is_timed_out or attempt.is_lost:
-                return None, TaskTimeout(_describe_blocked(overrun))
-            await runtime.sleep(POLL_S)
-        return overrun, None
-
     async def _call(self, runtime: Runtime, watched: _Watched, function: Function, timeout: float) -> _Ending:
-        attempt, watchdog = watched.attempt, watched.attempt.watchdog
-        runs_to_end = not function.is_async and self.loop is None and timeout == inf
-        if runs_to_end and watchdog is None and not self.threads.has_main:
+        attempt = watched.attempt
+        if not function.is_async and self.loop is None and timeout == inf:
             try:
                 return _call_plain(attempt, function.call), None
             except BaseException as error:
                 return None, error
-        deadline = time.monotonic() + timeout - attempt.spent_s
-        running, blocked_s = self._start(watched, function, reuses_thread=runs_to_end)
-        expiries = [] if watchdog is None else [watchdog.expired]
-        done, is_blocked = runtime.event_of(running.future, *expiries), False
+        deadline = time.monotonic() + timeout
+        running, blocked_s = self._start(watched, function)
+        done = runtime.event_of(running.future)
         try:
-            while not running.future.done() and not done.is_set():
-                if (overrun := attempt.overrun) is not None and not is_blocked and overrun.blocks_replay():
-                    is_blocked = True
-                    attempt.logger.warning("%s: %s", attempt, _describe_blocked(overrun))
-                    if attempt.is_killable:
-                        return overrun, None
+            while not running.future.done():
                 if (left := deadline + blocked_s() - time.monotonic()) <= 0:
                     attempt.is_timed_out = True
                     break
-                await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING or overrun else inf)))
-                if (overrun or not runs_to_end) and not running.future.done() and has_lost_lease(attempt):
+                await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING else inf)))
+                if not running.future.done() and has_lost_lease(attempt):
                     attempt.is_lost = True
                     break
                 holder = watched.loop and watched.loop.holder
                 if holder and holder[0].awaits_run and running.future.cancel():  # The holder may wait for this run.
                     running, blocked_s = self._start(watched, attrs.evolve(function, own_loop=True))
-                    done = runtime.event_of(running.future, *expiries)
+                    done = runtime.event_of(running.future)
         except BaseException:
             attempt.is_over = attempt.is_lost = True
             running.cancel()
@@ -231,15 +199,10 @@ class Supervisor:
             attempt.is_over = True
             running.cancel()
             await runtime.wait(done, CANCELLATION_S if function.is_async else 0)
-            return None, _timed_out(attempt, running.future, timeout)
-        if watchdog is not None and watchdog.expired.done():
-            running.cancel()
-            return watchdog.expired.result(), None
+            return None, _timed_out(running.future, timeout)
         return _ending_of(attempt, running.future)
 
-    def _start(
-        self, watched: _Watched, function: Function, *, reuses_thread: bool = False
-    ) -> tuple[Running, Callable[[], float]]:
+    def _start(self, watched: _Watched, function: Function) -> tuple[Running, Callable[[], float]]:
         """Start *function*. See ``Loop.start`` for the result."""
         attempt, library = watched.attempt, self.library if self.loop is None else self.loop.runtime
         plain = partial(_call_plain, attempt, function.call)
@@ -255,8 +218,7 @@ class Supervisor:
             watched.loop = None
             return start_alone(library, attempt, call), lambda: 0.0
         if not function.is_async and self.loop is None:
-            start = self.threads.start if reuses_thread else start_thread
-            start(plain, (running := Running()).future)
+            start_thread(plain, (running := Running()).future)
             return running, lambda: 0.0
         watched.loop = self.loop or shared_loop(library)
         return watched.loop.start(attempt, call)
@@ -333,16 +295,7 @@ def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     return any(isinstance(each, trio.Cancelled) for each in errors)
 
 
-def _describe_blocked(overrun: Overrun) -> str:
-    return (
-        f"the step {overrun.step!r} exceeded its time limit, and the workflow cannot continue until it has ended: "
-        "does a hook or the workflow hold a lock?"
-    )
-
-
-def _timed_out(attempt: Attempt, cancelled: Future[Any], timeout: float) -> TaskTimeout:
-    if (overrun := attempt.overrun) is not None:
-        return TaskTimeout(_describe_blocked(overrun))
+def _timed_out(cancelled: Future[Any], timeout: float) -> TaskTimeout:
     error = TaskTimeout(f"the task exceeded its time limit of {timeout:g} s")
     if cancelled.done() and not cancelled.cancelled():
         error.__cause__ = cancelled.exception()  # This shows where the function was.

@@ -2,7 +2,7 @@
 
 A block has a timer in the run's state, which is stored like the timeout of an event. Once it has fired, the *expiry*
 has a place in the ``Order`` of outcomes. It interrupts the first wait in the block whose outcome comes later, or the
-first step that has not begun. In an async workflow it does so by cancelling the block, as a native timeout would.
+first step that has not begun. In an async workflow it does so by cancelling the block, like ``asyncio.timeout``.
 """
 
 from __future__ import annotations
@@ -17,14 +17,12 @@ from types import TracebackType
 from typing import Final, NoReturn
 
 import attrs
-import trio
 
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
-from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.history import LAST, History, Order
 from huton.tasks._workflows.outcomes import mismatch
@@ -48,17 +46,22 @@ class Block:
     """A block in one replay.
 
     Attributes:
+        timer: the name of its timer and of its expiry.
+        is_new: whether no earlier replay has entered it.
         is_active: whether it can still interrupt the workflow.
         landmarks: if it has expired in an earlier replay, the calls that it interrupted then, and the last one that it
             let finish. It waits for one of them, so that a step that was added does not make it expire sooner.
         calls: the calls of the context that are in progress within it.
         last_call: the latest one that has ended.
         steps: how many steps are running within it. They delay its expiry.
+        children: the names of the children that were started within it.
         scope: what its expiry cancels in an async workflow.
     """
 
     name: str
+    timer: str
     deadline: float
+    is_new: bool
     is_active: bool
     landmarks: tuple[list[str], str] | None
     position: ReplayPosition
@@ -67,7 +70,8 @@ class Block:
     calls: dict[str, None] = attrs.Factory(dict)
     last_call: str | None = None
     steps: int = 0
-    scope: trio.CancelScope | asyncio.Task[object] | None = None
+    children: set[str] = attrs.Factory(set)
+    scope: asyncio.Task[object] | None = None
 
     @property
     def turn(self) -> Order:
@@ -86,7 +90,7 @@ def first_due(blocks: Iterable[Block], order: Order | None = None) -> Block | No
 
 def timers_of(blocks: Iterable[Block]) -> Waits:
     """Return the timers of *blocks* that have yet to fire."""
-    return {("event", timeout_name(each.name)): each.deadline for each in blocks if each.is_active and not each.expiry}
+    return {("event", each.timer): each.deadline for each in blocks if each.is_active and not each.expiry}
 
 
 def time_left(blocks: Iterable[Block]) -> float:
@@ -172,6 +176,18 @@ class Blocks:
         for block in list(self._open):
             self._find_expiry(block)
 
+    def take_over(self, natives: list[str], blocks: tuple[Block, ...]) -> str | None:
+        """Give the stored timers *natives* to the new ones among *blocks*. Return the innermost that is left."""
+        natives = [name for name in natives if all(name != each.timer for each in blocks)]
+        for block in [each for each in blocks if each.is_new][: len(natives)]:
+            block.is_new = False
+            if timer := natives.pop(0):
+                self._replay_log.put(f"native/{block.name}", timer)
+                self._replay_log.set_timer(block.timer, None)
+                block.timer, block.deadline = timer, self._timers.get(timer, block.deadline)
+                self._find_expiry(block)
+        return natives[-1] or None if natives else None
+
     def expire(self, block: Block) -> Step:
         """Cancel *block*, whose turn has come, and return its expiry."""
         assert block.expiry is not None
@@ -196,11 +212,12 @@ class Blocks:
 
     @contextmanager
     def enter(self, name: str, deadline: float, is_async: bool) -> Iterator[None]:
-        attempt, replay_log, key, timer = self._attempt, self._replay_log, f"block/{name}", timeout_name(name)
-        earlier = replay_log.get(key)
+        attempt, replay_log, key = self._attempt, self._replay_log, f"block/{name}"
+        earlier, timer = replay_log.get(key), replay_log.get(f"native/{name}") or timeout_name(name)
+        is_new = earlier is None and timer not in self._timers and ("event", timer) not in self._history.records
         landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
         position = ReplayPosition(name, self._history, replay_log, attempt.raised)
-        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, position)
+        block = Block(name, timer, self._timers.get(timer, deadline), is_new, earlier != IN_TIME, landmarks, position)
         self._open[block] = None
         self._find_expiry(block)
         if (is_running := bool(timers_of([block]))) and timer not in self._timers:
@@ -231,10 +248,10 @@ class Blocks:
             replay_log.put(key, IN_TIME)
             replay_log.repeated.add(key)
             if is_running:
-                replay_log.set_timer(timer, None)
+                replay_log.set_timer(block.timer, None)
 
     def _find_expiry(self, block: Block) -> None:
-        block.expiry = self._history.find("event", timeout_name(block.name))
+        block.expiry = self._history.find("event", block.timer)
         if block.expiry is not None:
             self._fired[block] = None
 
@@ -246,11 +263,6 @@ def _catching(block: Block, is_async: bool) -> Iterator[list[Block]]:
     try:
         if not is_async:
             yield caught
-        elif current_runtime() is TRIO:
-            with trio.CancelScope() as scope:
-                block.scope = scope
-                yield caught
-            caught += [block] * scope.cancelled_caught
         else:
             block.scope = task = asyncio.current_task()
             assert task is not None

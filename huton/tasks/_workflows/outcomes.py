@@ -13,7 +13,7 @@ from huton.tasks.errors import ReplayMismatch
 ADVICE: Final = (
     "Restore the earlier code to resume the run, or cancel it. "
     "A block of context.timeout survives other edits as long as it keeps its name. "
-    "If the code is unchanged, look for a native sleep or I/O outside steps, and move it into a step"
+    "If the code is unchanged, look for a value that changes between replays, and compute it in a step"
 )
 
 
@@ -36,8 +36,18 @@ class RecordedOutcome:
         self.is_interrupted = False
         self._attempt: Final = attempt
         self._replay_log: Final = replay_log
-        self._earlier: Final[str | None] = replay_log.get(self.key)
-        self.was_interrupted: Final = self._earlier in INTERRUPTIONS
+        self._earlier: str | None = replay_log.get(self.key)
+        self.was_interrupted = self._earlier in INTERRUPTIONS
+
+    @property
+    def has_native_cause(self) -> bool:
+        """Whether a timeout of asyncio or trio has interrupted it, in version 0.8 or earlier."""
+        return self.was_interrupted and TIMEOUT_NAME.fullmatch(self._replay_log.cause(self.key)) is not None
+
+    def forget(self) -> None:
+        """Let the wait end in any way."""
+        self._earlier, self.was_interrupted = None, False
+        self._replay_log.put(self.key, None)
 
     def expect(self, step: Step | None) -> None:
         """Stop unless the wait may end with the saved *step*, or without one, may continue."""
@@ -59,9 +69,7 @@ class RecordedOutcome:
         elif not self.was_interrupted:
             self._stop("be interrupted")
         elif cause is not None and cause.name != (earlier := self._replay_log.cause(self.key)):
-            # Two native timeouts can expire at the same moment, so either may be the cause.
-            names = cause.name, earlier
-            if all(map(is_timeout, names)) and not all(map(TIMEOUT_NAME.fullmatch, names)):
+            if is_timeout(cause.name) and is_timeout(earlier) and not self.has_native_cause:
                 self._stop(f"be interrupted by {cause.name}")
 
     def mismatch(self, now: str = "continue") -> ReplayMismatch:

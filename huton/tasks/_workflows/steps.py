@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -24,6 +23,7 @@ import trio
 import huton
 import huton.sync
 from huton._runtime.backend.simulation_hook import report_try
+from huton._runtime.runs import trees
 from huton._runtime.runs.records import (
     Call,
     Exact,
@@ -42,13 +42,14 @@ from huton._util.system.annotations import result_type
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.connection import UserChange
 from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
-from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
-from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
+from huton.tasks._calls.retries import DeadlinePassed, StepTries
+from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._calls.unwinding import Suspended, unwind
 from huton.tasks._calls.values import check_result_type, dump_result, load, loader, refuses_hidden_field
 from huton.tasks._workflows.blocks import (
     Block,
     Blocks,
+    Expired,
     Timeout,
     calling,
     enclosing,
@@ -57,9 +58,11 @@ from huton.tasks._workflows.blocks import (
     time_left,
     timers_of,
 )
-from huton.tasks._workflows.branches import BUSY_S, Branches
+from huton.tasks._workflows.body_loop import OTHER_LOOP
+from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
+from huton.tasks._workflows.native_timeouts import native_timeouts
 from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks._workflows.path_check import PathCheck
 from huton.tasks.errors import (
@@ -67,10 +70,12 @@ from huton.tasks.errors import (
     StepFailed,
     TaskCancelled,
     TaskFailed,
+    TaskTimeout,
     describe_rejection,
     replayed_failure,
     replayed_rejection,
 )
+from huton.tasks.hooks import StepHooks
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
 from huton.tasks.task import Task, derive_id
 
@@ -121,7 +126,10 @@ class BaseContext:
         self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
-        self._branches: dict[threading.Thread, Branches] = {}
+        self._branches: Branches | None = None
+        self._hooks: StepHooks | None = None
+        self._natives: Final = native_timeouts(history, self._replay_log, self._timers)
+        self._cancels_children: Final = bool(state.cancels_children)
         attempt.deliveries = history.deliveries
         attempt.replay_log = self._replay_log
         attempt.enqueue_once = self._enqueue
@@ -144,11 +152,15 @@ class BaseContext:
     def _begin(self, name: str, *, is_new: bool = True, advice: str = "in a loop, add a number") -> None:
         """Check that the step *name* may begin."""
         if self._attempt.is_over:
-            if sys.exception() is None and (branches := self._branches.get(threading.current_thread())):
-                branches.note_straggler()
             unwind()
         if (outer := running_step.get()) is not None:
             raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
+        if self._branches is not None:
+            if not (loop := self._branches.loop).is_current:
+                loop.refuse(OTHER_LOOP)
+            loop.check_error(sys.exception())  # The workflow must not take that for a failure of its own work.
+            if self._attempt.is_over:
+                unwind()
         if is_new:
             if check_name("the step's name", name) in self._used:
                 raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
@@ -168,7 +180,7 @@ class BaseContext:
         attempt, passed = self._attempt, self._awaited if kind == "result" else self._used
         if type(name) is not str or (saved := self._history.shortcuts.get((kind, name))) is None:
             return None
-        if name in passed or attempt.is_over or running_step.get() is not None:
+        if name in passed or attempt.is_over or running_step.get() is not None or enclosing.get():
             return None
         passed.add(name)
         if kind != "result":
@@ -181,12 +193,18 @@ class BaseContext:
         """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
         history, key = self._history, (step.kind, step.name)
         is_plain = history.is_kept and not enclosing.get()  # A block must see each call within it.
-        if is_plain and key in history.records and all(each.was_alone for each in self._branches.values()):
+        if is_plain and key in history.records and (self._branches is None or self._branches.was_alone):
             history.shortcuts[key] = prepare()
 
     def _branches_for(self, runtime: Runtime) -> Branches | None:
-        """Return None for a plain call, or if a decorator runs the workflow in another event loop."""
-        return None if runtime is BLOCKING else self._branches.get(threading.current_thread())
+        """Return None for a plain call."""
+        return None if runtime is BLOCKING else self._branches
+
+    async def _at_once(self, runtime: Runtime, operation: Callable[[Runtime], Awaitable[T]]) -> T:
+        """Make requests for the workflow's body. No branch continues meanwhile."""
+        if (branches := self._branches) is None:
+            return await operation(runtime)
+        return branches.loop.call_in_worker(partial(operation, branches.runtime))
 
     async def _once(
         self,
@@ -205,27 +223,24 @@ class BaseContext:
             if check is not None:
                 await check()
             found = self._history.outcome(kind, name)
-            has_begun = attempt.overrun is not None and attempt.overrun.step == name
             if blocks and branches is not None:
                 await self._await_last_try(branches, name, blocks)
             while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
-                exempt = tuple(each for each in blocks if has_begun or each.position.has_passed(f"{kind}/{name}"))
+                exempt = tuple(each for each in blocks if each.position.has_passed(f"{kind}/{name}"))
                 with stepping(exempt):
                     await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
                 with stepping(blocks), suppress(DeadlinePassed):
                     return await self._perform(runtime, kind, name, operation, may_cancel)
-                has_begun = False
                 if branches is not None:
                     self._replay_log.put(f"last_try/{name}", list(branches.next_order()))
                     await self._await_last_try(branches, name, blocks)
             (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
             if branches is not None and step.error == list(STEP_CANCELLED):
-                await branches.turn(order, within=blocks)  # ``_step`` lets a timeout expire for that.
+                await branches.turn(order, within=blocks)
             elif branches is not None:
                 with stepping(blocks) if blocks else nullcontext():
-                    await branches.turn(order, is_step=True)
-                if self._path.is_abandoned(name):
-                    await self._await_cancellation(runtime, branches, name)
+                    await branches.turn(order)
+                self._check_abandoned(name)
                 branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
             if step.kind == "rejected":
@@ -236,32 +251,22 @@ class BaseContext:
         """If a deadline has ended the tries of the step *name*, delay the expiry of *blocks* as long as they did."""
         if (order := self._replay_log.get(f"last_try/{name}")) is not None:
             with stepping(blocks):
-                await branches.turn(Order(*order), is_step=True)
+                await branches.turn(Order(*order))
 
-    async def _await_cancellation(self, runtime: Runtime, branches: Branches, name: str) -> None:
-        """Report an abandoned call whose turn has come. A strict run first gives its timeout the time to expire."""
-        with branches.working():
-            await runtime.sleep(BUSY_S if self._attempt.is_strict else 0)
-        self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
+    def _check_abandoned(self, name: str) -> None:
+        if self._path.is_abandoned(name):
+            self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
 
     async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
         """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
         attempt, branches = self._attempt, self._branches_for(runtime)
         while True:
             if branches is not None:
-                await branches.turn(LAST, within=blocks, is_step=True)
-                if runtime is TRIO and attempt.is_strict and sys.exception() is None:  # Cleanup may still begin.
-                    await trio.lowlevel.checkpoint_if_cancelled()
-                if self._path.is_abandoned(name):
-                    await self._await_cancellation(runtime, branches, name)
+                await branches.turn(LAST, within=blocks)
+                self._check_abandoned(name)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
-            # A busy branch may be on its way to the saved step. A strict run waits, and another one checks later.
-            is_doubtful = branches is not None and self._path.skipped(name) is not None and branches.has_busy()
-            if is_doubtful and attempt.is_strict and branches and await branches.yield_to_busy():
-                continue
-            if attempt.is_strict or not is_doubtful:
-                self._path.check(name)
+            self._path.check(name)
             if attempt.new_steps is not None:
                 attempt.new_steps.append(name)
                 if branches is not None:
@@ -270,9 +275,9 @@ class BaseContext:
             if not (due := {timer: at for timer, at in timers_of(blocks).items() if at and at <= time.time()}):
                 return
             if branches is None:
-                await self._look(runtime, due)
+                await self._at_once(runtime, partial(self._look, waits=due))
             else:
-                await branches.step(partial(branches.look, due), lambda: False)
+                await branches.step(partial(branches.look, due))
 
     async def _check_return(self, runtime: Runtime) -> None:
         """Apply the ``PathCheck`` to a workflow whose function has returned."""
@@ -337,10 +342,6 @@ class BaseContext:
                 self._began[name] = time.monotonic()
                 return await operation(), None
             except StepFailed as error:
-                is_polling = (retry := requested_retry(error)) is not None and not retry.use_try
-                if is_polling and branches is not None and (refusal := branches.check_polling(name)):
-                    attempt.refuse(refusal)
-                    raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
             except huton.InvalidRequest as error:
                 rejection = self._failure(runtime, "rejected", name, describe_error(error))
@@ -350,7 +351,7 @@ class BaseContext:
 
         step, error = await (run() if branches is None else branches.step(run, may_cancel))
         if branches is not None:
-            await branches.turn(order_of(step, self._history.revision), is_step=True)
+            await branches.turn(order_of(step, self._history.revision))
             branches.reach(step)
         if error is not None:
             attempt.failures.append(step)
@@ -461,6 +462,7 @@ class BaseContext:
         function = partial(target, *args, **kwargs)
         attempt, kind, is_awaiting = self._attempt, result_type(function), False
         returned: list[object] = []
+        hooked = None if self._hooks is None else self._hooks.around(function, may_await=runtime is not BLOCKING)
         if tries is not None:
             blocks = [each for each in enclosing.get() if not each.position.has_passed(f"step/{name}")]
             tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
@@ -477,7 +479,13 @@ class BaseContext:
         def call() -> Any:
             with attempt.activity:
                 with _Inside(name, reports=True):
-                    value = function() if tries is None else tries.call(function)
+                    target = function if hooked is None else hooked.function
+                    try:
+                        value = target() if tries is None else tries.call(target)
+                    except BaseException:
+                        if hooked is not None:
+                            hooked.is_abandoned = True
+                        raise
                 if not inspect.isawaitable(value):
                     returned.append(value)
                     if attempt.is_timed_out or attempt.is_lost:
@@ -511,15 +519,14 @@ class BaseContext:
             if is_deliberate() and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
             raise
-        if step.error == list(STEP_CANCELLED) and (branches := self._branches_for(runtime)) is not None:
-            # No outcome that this replay has seen has cancelled the step, so a timeout of the workflow's own did.
-            with branches.working(), suppress(TimeoutError):
-                await current_runtime().time_out()
+        if step.error == list(STEP_CANCELLED):
             message = (
                 f"the workflow has stopped waiting for the step {name!r}: an earlier replay cancelled it, but this one "
-                "has not, so its path may differ. The cause is an error outside a step, or a native timeout or sleep "
-                "in place of context.timeout or context.sleep. If this fails the run, retry the run to repeat the step"
+                "has not, so its path may differ. The cause is changed code, or an error outside a step. "
+                "If this fails the run, retry the run to repeat the step"
             )
+            if tries is not None and tries.timeout is not None:  # That may have replaced a timeout of asyncio or trio.
+                raise self._final(replayed_failure(f"the step {name!r}", *describe_error(TaskTimeout(message))), step)
             raise self._final(TimeoutError(message), step)
         return self._load(step, kind)
 
@@ -530,8 +537,10 @@ class BaseContext:
         kind = result_type(function)
 
         def produce(store: RunStore) -> object:
+            call = partial(function, store.transaction, *args, **kwargs)
             with _Inside(name):
-                data = self._dump(name, function, function(store.transaction, *args, **kwargs), kind)
+                value = call() if self._hooks is None else self._hooks.call_in_transaction(call)
+                data = self._dump(name, function, value, kind)
             report_try(self._attempt.id, name, None)
             return data
 
@@ -550,7 +559,10 @@ class BaseContext:
         """Enqueue *call* unless an earlier replay has, and return the id of its run."""
         self._begin("enqueue", is_new=False)
 
-        async def read(run_id: str) -> Call | None:
+        if runtime is not BLOCKING and self._branches is not None:
+            runtime = self._branches.runtime
+
+        async def fetch(run_id: str, runtime: Runtime) -> Call | None:
             bucket = (await task._connection.node_for(runtime)).bucket(task._connection.bucket)
             data = await self._attempt.persist(runtime, partial(runtime.call, bucket.get, keys_of(run_id)[0]))
             return None if data is None else Call.decode(data)
@@ -559,8 +571,7 @@ class BaseContext:
             if step.kind == "event":  # An expired timeout also ends a wait.
                 self._enqueues.pass_wait(step)
         branches = self._branches_for(runtime)
-        with nullcontext() if branches is None else branches.holding():
-            name = await self._enqueues.name(task, call, read)
+        name = await self._enqueues.name(task, call, lambda run_id: self._at_once(runtime, partial(fetch, run_id)))
         run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
 
         async def operation() -> Step:
@@ -570,11 +581,8 @@ class BaseContext:
             return await self._save(runtime, "transact", name, lambda _: value)
 
         check = partial(self._enqueues.check, task.name, name, branches)
-        watching = nullcontext() if branches is None else branches.watching()
-        with self._path.calling("transact", name), self._enqueues.recording(task, call, name), watching:
+        with self._path.calling("transact", name), self._enqueues.recording(task, call, name):
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
-            if runtime is TRIO:  # Otherwise the call could return although an expiry is recorded before it.
-                await trio.lowlevel.checkpoint_if_cancelled()
         self._attempt.enqueued.add(saved_id)
         return saved_id
 
@@ -585,26 +593,36 @@ class BaseContext:
         deadline = to_deadline("duration", duration)
         self._block_names.add(name)
         self._check_room()
-        return Timeout(self._blocks, name, deadline, threading.current_thread() in self._branches)
+        return Timeout(self._blocks, name, deadline, self._branches is not None)
 
     async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
         """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
         recorded, blocks = RecordedOutcome(self._attempt, self._replay_log, method, name, number), enclosing.get()
         if method == "event":
             self._event_waits[name] = recorded
+        if natives := self._natives.get(recorded.key):
+            native = self._blocks.take_over(natives, blocks)
+            if native and method != "sleep" and (deadline := max(filter(None, waits.values()), default=None)):
+                waits = {**waits, ("event", native): deadline}
+                if recorded.has_native_cause:
+                    recorded.forget()
         order, step = self._history.first(waits)
         if not recorded.was_interrupted:
             recorded.expect(step)
         with calling(self._attempt, blocks, recorded.key) if blocks else nullcontext():
-            if (branches := self._branches_for(runtime)) is not None:
-                await branches.wait(recorded, order, waits, blocks)
-                if step := step or self._history.first(waits)[1]:
-                    branches.reach(step)
-            elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
-                try:
-                    self._blocks.unwind(block)
-                finally:
-                    recorded.interrupted()
+            try:
+                if (branches := self._branches_for(runtime)) is not None:
+                    await branches.wait(recorded, order, waits, blocks)
+                    if step := step or self._history.first(waits)[1]:
+                        branches.reach(step)
+                elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
+                    try:
+                        self._blocks.unwind(block)
+                    finally:
+                        recorded.interrupted()
+            except (asyncio.CancelledError, Expired):
+                await self._cancel_children(runtime, blocks, waits)
+                raise
             recorded.expect(step)
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
@@ -612,6 +630,19 @@ class BaseContext:
         has_expiries = self._history.expiries > 0 or any(is_timeout(each.name) for each in self._attempt.failures)
         recorded.returned(step, has_rivals=method == "first" or has_expiries)
         return step
+
+    async def _cancel_children(self, runtime: Runtime, blocks: tuple[Block, ...], waits: Waits) -> None:
+        """Cancel the children among the interrupted *waits* that one of *blocks* has started, if that has expired."""
+        attempt, cause = self._attempt, self._replay_log.latest
+        block = next((each for each in blocks if each.has_expired and cause and each.timer == cause.name), None)
+        if block is None or not self._cancels_children or attempt.is_over:
+            return
+        names = [name for kind, name in waits if kind == "result" and name in block.children]
+        results = {name: found[1] for name in names if (found := self._history.find("result", name))}
+        cancelled = [name for name in names if name not in results or CANCELLED_ERROR in (results[name].error or ())]
+        attempt.cancelled_children.setdefault(block.timer, []).extend(cancelled)
+        if (ids := [self._children[name].id for name in names if name not in results]) and attempt.new_steps is None:
+            await self._at_once(runtime, lambda it: trees.cancel(_Fenced(attempt, it), ids))
 
     def _suspend(self, waits: Waits) -> NoReturn:
         self._attempt.waits.update(waits)
@@ -641,7 +672,8 @@ class BaseContext:
     async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
         earlier = self._event_waits.get(check_name("the step's name", name))
         if earlier is not None and not earlier.is_interrupted:
-            await runtime.sleep(0)  # The task of the earlier wait may have yet to see its cancellation.
+            # The task of the earlier wait may have yet to see its cancellation.
+            await (runtime if self._branches is None else asyncio).sleep(0)
             earlier = self._event_waits[name]
         advice = "each event needs its own name. To wait for one repeatedly, use context.first"
         self._begin(name, is_new=earlier is None or not earlier.is_interrupted, advice=advice)
@@ -680,6 +712,8 @@ class BaseContext:
         with self._path.calling("start", name):
             step = await self._once(runtime, "start", name, operation)
         child = self._children[name] = Child(step.value, name, task)
+        for block in enclosing.get():
+            block.children.add(name)
         self._add_shortcut(step, lambda: repeat(child).__next__)
         return child
 
@@ -703,6 +737,20 @@ class BaseContext:
         if step.error[0] == CANCELLED_ERROR:
             raise self._final(TaskCancelled(f"{subject} was cancelled"), step)
         raise self._final(TaskFailed(subject, *step.error), step)
+
+
+@attrs.frozen
+class _Fenced:
+    """The requests of *attempt*, which fail once it has lost its run. See ``huton._runtime.runs.trees.Access``."""
+
+    attempt: Attempt
+    runtime: Runtime
+
+    async def transact(self, change: Callable[[RunStore], T]) -> T:
+        return await self.attempt.commit_from_task(self.runtime, change, may_speculate=False)
+
+    async def delete_job(self, queue: str, job_id: int) -> None:
+        await self.attempt.connection.access(self.runtime).delete_job(queue, job_id)
 
 
 class _Inside:

@@ -15,7 +15,6 @@ from itertools import count
 from typing import Any
 
 from huton._runtime.backend.simulation_hook import ErrorWatcher, simulated_process
-from huton._util.system.observed_loop import ObservedLoop
 
 
 def _own_watcher() -> ErrorWatcher | None:
@@ -138,7 +137,7 @@ def all_tasks(real: Callable[..., Iterable[Any]], thread: object, /, *args: Any,
     return set(sorted(real(*args, **kwargs), key=hash))  # noqa: C414  # the order of insertion decides collisions
 
 
-class WatchedLoop(ObservedLoop, asyncio.SelectorEventLoop):
+class WatchedLoop(asyncio.SelectorEventLoop):
     """An event loop that reports the errors of its tasks, futures and callbacks."""
 
     def __init__(self, *args: Any) -> None:
