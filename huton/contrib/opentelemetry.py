@@ -21,12 +21,12 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
     """
     tracer = trace.get_tracer("huton.tasks", tracer_provider=tracer_provider)
 
-    @tasks.on_enqueue
-    def inject(task: str, headers: dict[str, str]) -> None:
+    def inject(task: str, headers: dict[str, str]) -> trace.Span:
         for name in propagate.get_global_textmap().fields:  # The calling task's context may have changed since.
             headers.pop(name, None)
-        with tracer.start_as_current_span(f"send {task}", kind=trace.SpanKind.PRODUCER, attributes=_describe(task)):
-            propagate.inject(headers)
+        span = tracer.start_span(f"send {task}", kind=trace.SpanKind.PRODUCER, attributes=_describe(task))
+        propagate.inject(headers, trace.set_span_in_context(span))
+        return span
 
     def extract(run: CurrentRun) -> Iterator[None]:
         attributes = _describe_try(run.task, run.id, run.attempt)
@@ -60,6 +60,7 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
             provider.force_flush()
 
     tasks._connection.hooks.around.append(extract)  # It sets only context variables, which reach a step's own thread.
+    tasks._connection.hooks.around_send.append(inject)
     tasks._connection.hooks.on_killed.append(record_killed)
     tasks._connection.hooks.before_kill.append(flush)
 

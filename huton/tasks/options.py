@@ -21,6 +21,7 @@ __all__ = [
     "RetryIf",
     "Seconds",
     "TaskOptions",
+    "check_flag",
     "check_integer",
     "check_name",
     "check_priority",
@@ -55,8 +56,7 @@ class TaskOptions(TypedDict, total=False):
     wait queue when it is due, and a failed one after ``Run.retry``. A child with the task and key of an ancestor is
     refused, because it could wait forever. A thread that outlives its time limit or ``Run.cancel`` keeps the slot until
     it ends or its worker dies. A worker that is cut off from the cluster cannot stop its threads, so fence their writes
-    with ``CurrentRun.token``. Under ``Tasks.awork``, huton sees the threads of ``asyncio.to_thread`` only if the task
-    has *own_loop*. Otherwise they keep no slot: they belong to your loop's default executor, which huton leaves alone.
+    with ``CurrentRun.token``.
 
     A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
     tenth of the starts can come at once. The spacing grows by the time of about three commits, so the average is lower,
@@ -105,14 +105,11 @@ class TaskOptions(TypedDict, total=False):
             run, and workers warn of a backlog.
         own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one, and
             the worker logs a warning about a task that blocks it.
-        strict: stop a workflow's run with ``ReplayMismatch`` if a replay would begin a new step, or return, before it
-            has reached all saved steps, or would finish a call that the workflow had cancelled. By default, the run
-            continues, with one warning in the log and in ``RunInfo.warnings``. A strict plain workflow must call its
-            steps from one thread. On trio, a strict workflow begins no call in a cancelled scope, except as cleanup.
-            After a failed try, the next one may finish the calls that the error may have cancelled. But once a cleanup
-            step has run, a cancelled ``step`` raises ``TimeoutError`` until ``Run.retry``. The check also applies if a
-            replay would fail with the saved error of a step or a wait, and skip a later saved step. A strict run also
-            stops if it has an argument that the worker's function lacks. ``Run.retry`` may skip saved steps.
+        strict: True by default, which stops a workflow's run with ``ReplayMismatch`` before a replay leaves its saved
+            steps: if it would skip one, finish a call that it had cancelled, or pass one step's arguments to another.
+            The run also stops if the worker's function lacks one of its arguments, if a plain workflow calls its
+            context from another thread, or if the body enqueues in a transaction. With False, the run continues, and
+            may repeat an effect. A changed path then adds one of ``RunInfo.warnings``, which ends the run's checks.
     """
 
     name: str
@@ -176,8 +173,7 @@ class Options:
         if "overlap" in given and not schedule:
             raise huton.InvalidRequest("overlap needs a schedule: pass every or cron")
         for name in ("overlap", "own_loop", "strict"):
-            if not isinstance(flag := given.get(name, False), bool):
-                raise huton.InvalidRequest(f"{name} is {flag!r:.50}: expected True or False")
+            check_flag(name, given.get(name, False))
         limit, limit_by = given.get("limit"), given.get("limit_by")
         if limit_by is not None and limit is None and given.get("rate") is None:
             raise huton.InvalidRequest("limit_by needs a limit or a rate")
@@ -208,7 +204,7 @@ class Options:
             overlap=given.get("overlap", True),
             own_loop=given.get("own_loop", False),
             has_own_name="name" in given,
-            strict=given.get("strict", False),
+            strict=given.get("strict", True),
         )
 
 
@@ -247,6 +243,12 @@ def check_retry_if(value: object) -> RetryIf | None:
     if not is_valid:
         raise huton.InvalidRequest(f"retry_if is {value!r:.50}: expected exception classes or a plain predicate")
     return cast("RetryIf | None", value)
+
+
+def check_flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise huton.InvalidRequest(f"{name} is {value!r:.50}: expected True or False")
+    return value
 
 
 def check_integer(name: str, value: object, lowest: int, highest: int) -> int:

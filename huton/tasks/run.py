@@ -33,7 +33,7 @@ from huton.tasks._calls.deadlocks import DeadlockCheck
 from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
 from huton.tasks._calls.values import dump, refuses_hidden_field
 from huton.tasks.errors import TaskCancelled, TaskFailed, UnknownRun, WorkerLost
-from huton.tasks.options import Seconds, check_name, to_seconds
+from huton.tasks.options import Seconds, check_flag, check_name, to_seconds
 
 __all__ = ["DEAD_CHECK_S", "Run", "dead_check_interval", "why_lost"]
 
@@ -143,19 +143,23 @@ class Run(Generic[R_co]):
         """See ``cancel``."""
         return await self._change(current_runtime(), trees.cancel)
 
-    def retry(self) -> bool:
+    def retry(self, *, force: bool = False) -> bool:
         """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other.
 
         This repeats the step that has failed the run, and resumes the children whose results it lacks.
 
-        If the workflow has reacted to that failure with other steps, and now skips them, even a strict run continues.
-        It gets a warning in the log and in ``RunInfo.warnings``.
-        """
-        return complete(self._change(BLOCKING, trees.retry))
+        Args:
+            force: retry regardless. A run that then skips a saved step continues, with one of ``RunInfo.warnings``.
 
-    async def aretry(self) -> bool:
+        Raises:
+            InvalidRequest: the run, or such a child, has saved a step after its failure, which may have undone an
+                earlier step. Or a retry would repeat a function that has returned a result that could not be stored.
+        """
+        return complete(self._retry(BLOCKING, force))
+
+    async def aretry(self, *, force: bool = False) -> bool:
         """See ``retry``."""
-        return await self._change(current_runtime(), trees.retry)
+        return await self._retry(current_runtime(), force)
 
     def delete(self) -> bool:
         """Delete a finished run before its retention ends, even on a full store. Return False for any other run.
@@ -185,6 +189,9 @@ class Run(Generic[R_co]):
     ) -> bool:
         await self._find(runtime)
         return bool(await change(self._connection.access(runtime), [self.id]))
+
+    async def _retry(self, runtime: Runtime, force: object) -> bool:
+        return await self._change(runtime, partial(trees.retry, force=check_flag("force", force)))
 
     async def _info(self, runtime: Runtime) -> RunInfo:
         await self._find(runtime)

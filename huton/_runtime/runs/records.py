@@ -52,6 +52,7 @@ __all__ = [
     "derive_id",
     "describe_error",
     "evolve",
+    "has_run",
     "index_key",
     "index_prefix",
     "is_replay_log",
@@ -61,6 +62,7 @@ __all__ = [
     "parse_job_value",
     "pause_key",
     "pending_key",
+    "refusal_name",
     "replay_log_name",
     "run_info",
     "schedule_key",
@@ -117,6 +119,9 @@ OPTIONAL_FIELDS: Final = (
     "duration",
     "waiting_for",
     "guarded",
+    "reactions",
+    "unsaved",
+    "digest",
 )
 """These are stored only if they are not None."""
 
@@ -150,6 +155,19 @@ def is_timeout(name: str) -> bool:
 def replay_log_name(number: int) -> str:
     """Return the name of a page of a workflow's replay log. It is stored as a sleep, which every version can read."""
     return f"<journal {number}>"
+
+
+def refusal_name(name: str) -> str:
+    """Return the name under which the error of a hook is saved for the call *name*.
+
+    Version 0.8.0 would replay it as ``InvalidRequest``. It does not find this name, and calls the hook again.
+    """
+    return f"<refused '{name}'>"
+
+
+def has_run(step: Step) -> bool:
+    """Return whether *step* was rejected only after its function had returned."""
+    return step.kind == "rejected" and bool(step.value.get("has_run"))
 
 
 def is_replay_log(step: Step) -> bool:
@@ -389,6 +407,9 @@ class State(_Record):
         deliveries: if the run waits for several steps, how many events and results it has seen. Any other wakes it.
         has_progressed: whether the latest try, which was not the first, has saved a step.
         handled: "KIND/STEP" for each failure to which a finished workflow has reacted.
+        reactions: the steps that a failed workflow has saved in reaction to its failure. Version 0.8.0 lists none.
+        unsaved: the steps, or the task, whose function has returned a result that could not be stored, and so has
+            failed the run.
         blocked_on: the queue and the id of the run for whose result the running function is waiting.
         is_wait_endless: with ``blocked_on``, whether no timeout can end that wait.
         limit: a copy of the call's, until the run has left the slot records.
@@ -437,6 +458,8 @@ class State(_Record):
     gate: list[Any] | None = None
     limit: list[Any] | None = None
     guarded: bool | None = None
+    reactions: list[str] | None = None
+    unsaved: list[str] | None = None
 
     @property
     def is_held(self) -> bool:
@@ -495,7 +518,7 @@ class Step(_Record):
 
     Attributes:
         kind: the method of the workflow's context: "step", "transact", "sleep", "event", "start" or "result".
-            It is "rejected" if the call itself has raised ``InvalidRequest``, as for an oversized result.
+            It is "rejected" if the call itself has raised an error, as for an oversized result or from a hook.
         name: the name that the workflow gave it.
         at: when it was saved, as a POSIX timestamp.
         value: its result as JSON. For "start", the id of the child.
@@ -503,6 +526,7 @@ class Step(_Record):
         duration: for "step" and "transact", for how many seconds the function ran, if that is known.
         exact: what the JSON of the result has lost, such as a time zone, in an internal format.
         order: when an async workflow sees the step among its other ones, in an internal format.
+        digest: a digest of the step's arguments, in an internal format.
     """
 
     kind: StepKind
@@ -513,6 +537,7 @@ class Step(_Record):
     exact: Any = attrs.field(default=None, repr=False)
     order: Any = attrs.field(default=None, repr=False)
     duration: float | None = None
+    digest: str | None = attrs.field(default=None, repr=False)
 
 
 @public("huton.tasks")
@@ -541,7 +566,8 @@ class RunInfo:
         steps: the saved steps and the received events, oldest first.
         errors: the tracebacks of the latest 100 failed tries, which begin at your code. The latest 5 keep up to 8,000
             characters, and the others only their end.
-        warnings: for a workflow, the first sign that a replay has taken another path; see the option ``strict``.
+        warnings: for a workflow, the first sign that a replay has taken another path, which takes ``strict=False``
+            or a forced ``Run.retry``.
     """
 
     id: str
@@ -572,7 +598,7 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         return None
     call, state = Call.decode(records.pop(b"call")), State.decode(records.pop(b"state"))
     steps = [
-        evolve(Step.decode(each), exact=None, order=None) for each in records.values()
+        evolve(Step.decode(each), exact=None, order=None, digest=None) for each in records.values()
     ]  # A patch may hold hidden fields.
     has_moved = state.queue and not state.queue.endswith(f"/{call.queue_name}")
     return RunInfo(

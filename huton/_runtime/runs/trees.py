@@ -67,18 +67,47 @@ async def cancel(access: Access, ids: Sequence[str]) -> list[str]:
     return [each for each, state in zip(ids, states, strict=True) if state is not None]
 
 
-async def retry(access: Access, ids: Sequence[str], *, skip_handled: bool = False) -> list[str]:
-    """Resume the failed and cancelled runs among *ids*, with the descendants that they need. Return their ids."""
+async def retry(access: Access, ids: Sequence[str], *, skip_handled: bool = False, force: bool = False) -> list[str]:
+    """Resume the failed and cancelled runs among *ids*, with the descendants that they need. Return their ids.
+
+    Args:
+        skip_handled: leave out the runs to whose failure an ancestor has reacted, and those that need *force*.
+        force: also resume a run for which, or for one of whose descendants, ``RunStore.preview_retry`` sees a risk.
+
+    Raises:
+        InvalidRequest: a run needs *force*. Nothing has changed.
+    """
+    risks = {} if force else await _risks_below(access, ids)
 
     def change(store: RunStore, run_id: str) -> bool:
         if skip_handled and (state := store.state(run_id)) is not None and store.is_handled(run_id, state):
             return False
+        if not force and (risk := store.preview_retry(run_id)[0] or risks.get(run_id)):
+            if skip_handled:
+                return False
+            raise InvalidRequest(f"{risk}. If that is safe, retry the run with force=True, or --force in a shell")
         return store.retry(run_id)
 
     changed = await in_batches(access, change, ids, may_be_refused=True)
     for each in ids:
         await propagate(access, each)
     return [each for each, is_changed in zip(ids, changed, strict=True) if is_changed]
+
+
+async def _risks_below(access: Access, ids: Sequence[str]) -> dict[str, str]:
+    """Return, by the id of its root, the first risk among the descendants that a retry of *ids* would resume."""
+    risks: dict[str, str] = {}
+    level, seen = [(each, each) for each in ids], set[tuple[str, str]]()
+    while level:
+        seen.update(level)  # Damaged records could form a cycle.
+        previews = await in_batches(access, RunStore.preview_retry, [run_id for _, run_id in level])
+        below: list[tuple[str, str]] = []
+        for (root, run_id), (risk, children) in zip(level, previews, strict=True):
+            if risk is not None and run_id != root:
+                risks.setdefault(root, f"a retry would resume a child, but {risk}")
+            below += [(root, child) for child in children if (root, child) not in seen]
+        level = below
+    return risks
 
 
 async def delete(access: Access, ids: Sequence[str]) -> list[str]:

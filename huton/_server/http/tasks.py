@@ -104,8 +104,8 @@ async def describe_run(context: ServerContext, request: Request) -> Response:
 
 
 async def retry_runs(context: ServerContext, request: Request) -> Response:
-    skip_handled = request.query.pop_bool("skip_handled")
-    ids = await trees.retry(_runs(context, request), _ids(request), skip_handled=skip_handled)
+    skip_handled, force = request.query.pop_bool("skip_handled"), request.query.pop_bool("force")
+    ids = await trees.retry(_runs(context, request), _ids(request), skip_handled=skip_handled, force=force)
     return json_response(200, {"ids": ids})
 
 

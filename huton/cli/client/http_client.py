@@ -507,9 +507,9 @@ class NodeClient:
         """Return the run *id* with its steps and tracebacks, or None if *bucket* does not hold it."""
         return self._request_json("GET", f"{_bucket_path(bucket)}/runs/{quote(encode_argument(id), safe='')}", "steps")
 
-    def change_runs(self, bucket: str, action: str, ids: Iterable[str], *, skip_handled: bool = False) -> list[str]:
+    def change_runs(self, bucket: str, action: str, ids: Iterable[str], **flags: bool) -> list[str]:
         """Retry, cancel or delete up to 50 runs, as *action* says, and return the ids of those that have changed."""
-        query = f"ids={','.join(ids)}" + "&skip_handled=true" * skip_handled
+        query = f"ids={','.join(ids)}" + "".join(f"&{name}=true" for name, is_set in flags.items() if is_set)
         response = self._request("PUT", f"{_bucket_path(bucket)}/runs/{action}?{query}")
         return list(self._parse_json(response, "ids")["ids"])
 

@@ -233,28 +233,37 @@ Examples:
 
 \b
 A retried run is ready at once, has all its tries again, and keeps its saved steps.
---all skips a failure to which a workflow has reacted, for example with a refund."""
+A run needs --force if it has saved a step after its failure, such as a refund, or if
+a retry would repeat a function whose result could not be stored. --all skips such
+runs, and the children to whose failure a workflow has reacted."""
 )
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--all", "every", is_flag=True, help="Retry all failed runs.")
+@click.option("--force", is_flag=True, help="Retry even if that may repeat an effect, or ignore a compensation.")
 @task_option
 @bucket_option
 @json_option
 @client_options
 def retry(
-    client: NodeClient, *, ids: tuple[str, ...], every: bool, task: str | None, bucket: str | None, as_json: bool
+    client: NodeClient,
+    *,
+    ids: tuple[str, ...],
+    every: bool,
+    force: bool,
+    task: str | None,
+    bucket: str | None,
+    as_json: bool,
 ) -> None:
     """Resume failed or cancelled runs."""
     _check_selection(ids, every, task)
     bucket = _choose_bucket(client, bucket)
     failed = [] if ids else _find_runs(client, bucket, ["failed"], task)
-    related = {run["id"] for run in failed if run["parent"] or run["has_handled_failures"]}
     selected = ids or [run["id"] for run in failed]
-    changed = _change(client, "retry", bucket, selected, as_json, skip_handled=not ids)
-    if skipped := related - changed:
+    changed = _change(client, "retry", bucket, selected, as_json, skip_handled=not ids, force=force)
+    if skipped := {run["id"] for run in failed} - changed:
         skipped &= {run["id"] for run in client.runs(bucket, ["failed"], task)}  # A parent's retry resumes others.
     if skipped:
-        print_warning(f"skipped {_count_runs(len(skipped))} whose failure a workflow has handled: retry those by id")
+        print_warning(f"skipped {_count_runs(len(skipped))} that may be unsafe to retry: pass their ids to see why")
     _explain_unchanged(client, "retry", bucket, [each for each in ids if each not in changed])
 
 
@@ -541,16 +550,14 @@ def _find_runs(client: NodeClient, bucket: str, statuses: Sequence[str], task: s
     return list(client.runs(bucket, statuses, task))[::-1]
 
 
-def _change(
-    client: NodeClient, action: str, bucket: str, ids: Sequence[str], as_json: bool, *, skip_handled: bool = False
-) -> set[str]:
+def _change(client: NodeClient, action: str, bucket: str, ids: Sequence[str], as_json: bool, **flags: bool) -> set[str]:
     """Change runs, report their number, and return their ids. A run that is refused stops no other."""
     changed: set[str] = set()
     refusals: list[str] = []
 
     def change_batch(batch: Sequence[str]) -> Iterator[str]:
         try:
-            yield from client.change_runs(bucket, action, batch, skip_handled=skip_handled)
+            yield from client.change_runs(bucket, action, batch, **flags)
         except InvalidRequest as error:
             if len(batch) == 1:
                 refusals.append(f"cannot {action} {batch[0]}: {error}")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from math import inf
@@ -181,7 +181,7 @@ async def try_scheduled(application: Application, delivery: Delivery, runtime: R
     slot = await _slot_of(application, delivery, runtime, name, schedule)
 
     def enqueue(store: RunStore) -> tuple[str, Call]:
-        return application.enqueue(store, name, key, None if slot is None else slot / 1e6)
+        return application.enqueue(store, name, key, None if slot is None else slot / 1e6, spans)
 
     def change(store: RunStore) -> tuple[tuple[str, Call] | str, bool]:
         """Return the run that this adds or why it adds none, and whether the previous one has yet to start."""
@@ -200,7 +200,8 @@ async def try_scheduled(application: Application, delivery: Delivery, runtime: R
         record.write(store, name)
         return added, is_unfinished and previous is not None and previous.started_at is None
 
-    added, is_behind = await application.connection.transact(runtime, change, delivery.token)
+    with ExitStack() as spans:
+        added, is_behind = await application.connection.transact(runtime, change, delivery.token)
     if isinstance(added, str):
         application.log.info("the schedule %r skips a slot, because %s", name, added)
         return Outcome("ack")

@@ -3,6 +3,9 @@
 Such a call is saved under a digest of its arguments. That changes if their classes gain or lose a field. So a call
 without a saved digest is compared with what the saved arguments are today.
 
+A call with a key is saved under that key instead. Version 0.8.0 does not save it, and relies on the other run's
+retention. Its workers skip the record, because the name does not match ``ENQUEUE_NAME`` and is listed as optional.
+
 A timeout or another branch can interrupt a call before it is saved. The replay log lists such calls, because a replay
 makes them again, and they would look like saved ones whose arguments have changed.
 """
@@ -11,14 +14,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from math import inf
+from typing import Any, Final, cast, get_args
 
 import trio
 
-from huton._runtime.runs.records import Call, Step, derive_id, evolve, is_timeout
+from huton._runtime.runs.records import Call, Step, StepKind, derive_id, evolve, is_replay_log, is_timeout
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog
@@ -36,6 +41,9 @@ LISTED_CHARACTERS_MAX: Final = 4 << 10
 
 SKIPPED_MAX: Final = 10
 """With how many skipped calls a new one is compared, in case they were moved and not removed."""
+
+KEYED: Final = "keyed"
+"""The value of ``optional/NAME`` for a call that only version 0.8.0 may skip."""
 
 # Any, throughout this module: the arguments and results of tasks.
 
@@ -56,7 +64,7 @@ class Enqueues:
             if ("transact", name) not in history.records:
                 self._interrupted.setdefault(task, {})[name] = arguments
         self._expected: Final[dict[str, list[str]]] = {}  # For a new call, the saved ones that it may stand for.
-        self._rejected: Final[list[str]] = []  # The repeated calls whose error is saved.
+        self._others: Final[list[str]] = []  # The calls that have a key, or whose error is saved.
         self._counts: Final = Counter[str]()
         self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
         self._passed = 0  # The latest revision at which a wait of this replay has ended.
@@ -66,7 +74,7 @@ class Enqueues:
         """The names of the saved calls that this replay has made again."""
         saved = self._history.enqueued
         added = [name for task, left in self._unrepeated.items() for name in saved[task] if name not in left]
-        return added + self._rejected
+        return added + self._others
 
     def pass_wait(self, outcome: Step) -> None:
         """Note that a wait has ended with *outcome*. The replay has skipped older calls that it has not repeated."""
@@ -75,12 +83,17 @@ class Enqueues:
 
     async def name(self, task: Task[..., Any], call: Call, read: Callable[[str], Awaitable[Call | None]]) -> str:
         """Return the name of the step for *call*. *read* returns the call of the run with an id."""
+        if task._unique_key is not None:
+            self._counts[stem := f"enqueue {task.name} with the key '{task._unique_key}'"] += 1
+            self._others.append(name := f"{stem} #{self._counts[stem]}")
+            return name
         self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
         name = f"{stem} {self._counts[stem]}"
         unrepeated, interrupted = self._unrepeated.get(task.name, {}), self._interrupted.get(task.name, {})
-        if ("rejected", name) in self._history.records:
-            self._rejected.append(name)
-        elif name not in unrepeated and name not in interrupted:
+        is_known = name in unrepeated or name in interrupted
+        if not is_known and self._history.outcome("transact", name) is not None:
+            self._others.append(name)
+        elif not is_known:
             oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
             skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
             expected = oldest_first[len(skipped) :]
@@ -98,6 +111,35 @@ class Enqueues:
         unrepeated.pop(name, None)
         interrupted.pop(name, None)
         return name
+
+    def was_made(self, task: Task[..., Any], name: str, used: Collection[str], *, is_alone: bool) -> bool | None:
+        """Return whether version 0.8.0 has made the keyed call *name*, or None if the call is saved like any other.
+
+        False means that it may have. The key then prevents a second run, and the call stays unsaved, because it would
+        get a turn after the steps that have followed it.
+
+        Args:
+            used: the names of the steps that the replay has reached.
+            is_alone: whether the workflow has had no other branch, to which a later step could belong.
+        """
+        history, reached = self._history, {*used, *self.repeated}
+        if history.outcome("transact", name) is not None:
+            return None
+        times: list[float] = []  # At each of these, the run was at the call or beyond it.
+        since = 0.0 if (state := history.state()) is None else state.started_at or 0.0
+        for (kind, other), (created, _) in () if self._attempt.is_guarded else history.records.items():
+            if kind in get_args(StepKind) and (found := history.find(cast("StepKind", kind), other)):
+                if kind in ("event", "result") and created > self._passed:  # These can arrive ahead of their wait.
+                    times.append(found[1].at)
+                elif other in reached or kind in ("event", "result"):
+                    since = max(since, found[1].at)
+                elif kind != "rejected" and not is_replay_log(found[1]):
+                    if is_alone:
+                        return True
+                    times.append(time.time())
+        if not times:
+            self._replay_log.put(f"optional/{name}", KEYED)
+        return max(times) > since + (task.options.retention or inf) if times else None
 
     async def check(self, task: str, name: str, branches: Branches | None) -> None:
         """Return if the call *name* may continue. One that a timeout has interrupted must be interrupted again.
@@ -129,10 +171,10 @@ class Enqueues:
             yield
         except (asyncio.CancelledError, trio.Cancelled, Expired):
             if not self._attempt.is_over and ("transact", name) not in self._history.records:
-                number = self._listed.setdefault(name, len(self._listed))
-                replay_log.put(
-                    f"enqueue/{number}", [task.name, name, arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)]
-                )
+                if task._unique_key is None:
+                    number = self._listed.setdefault(name, len(self._listed))
+                    arguments = arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)
+                    replay_log.put(f"enqueue/{number}", [task.name, name, arguments])
                 if (cause := replay_log.latest) is not None and cause is not before and is_timeout(cause.name):
                     self._recorded_outcome(name).interrupted()
             raise
@@ -151,7 +193,7 @@ def arguments_to_keep(task: Task[..., Any], call: Call, limit: int = KEPT_CHARAC
     kept = {"args": call.args, "kwargs": call.kwargs, "exact": call.exact}
     is_nested = any(isinstance(each, list | tuple | dict) for each in (*call.args, *call.kwargs.values()))
     has_fields = is_nested or task.options.codec == "pickle"
-    return kept if has_fields and len(json.dumps(kept)) <= limit else None
+    return kept if has_fields and task._unique_key is None and len(json.dumps(kept)) <= limit else None
 
 
 def _first_equal(name: str, others: Collection[str]) -> str:

@@ -11,7 +11,7 @@ from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import huton
-from huton._runtime.runs.records import TIMEOUT_NAME, State, Step, StepKind, is_timeout
+from huton._runtime.runs.records import TIMEOUT_NAME, State, Step, StepKind, is_timeout, refusal_name
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.runtimes import Runtime
 
@@ -131,7 +131,7 @@ class History:
 
     def outcome(self, kind: StepKind, name: str) -> tuple[Order, Step] | None:
         """Like ``find``, but also find the error of a call that was rejected."""
-        return self.find(kind, name) or self.find("rejected", name)
+        return self.find(kind, name) or self.find("rejected", name) or self.find("rejected", refusal_name(name))
 
     def first(self, waits: Iterable[tuple[StepKind, str]]) -> tuple[Order, Step] | tuple[None, None]:
         """Return the one of *waits* that has ended first."""

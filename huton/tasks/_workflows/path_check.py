@@ -1,7 +1,7 @@
 """``PathCheck``: a replay begins no new step, and does not return, before it has reached all saved steps.
 
 A replay that breaks this rule may have taken another path. The rule needs no knowledge of the cause, which can be a
-deployment, a native timeout, or a value that the workflow has computed outside its steps. Nor does a replay fail
+deployment, or a value that the workflow has computed outside its steps. Nor does a replay fail
 with a saved error that an earlier replay has gone past. Other errors are not checked, because they can be temporary.
 
 A call that the workflow has cancelled is *abandoned*. Its effect may be saved all the same, so the saved steps do not
@@ -13,35 +13,43 @@ may have caused. That excludes the *settled* ones: those of earlier replays, and
 step outside an exception handler. It also excludes all if the error came later; see ``Attempt.is_fresh``.
 The next try may begin a dropped call before it reaches the saved cleanup, which had to allow for that call's effect.
 
-``Run.retry`` undoes the failure of a run, so even a strict replay may skip the steps that were a reaction to it.
-That only earns a warning.
+``Run.retry`` undoes the failure of a run, so it must be forced if steps were saved in reaction to that failure. Even
+a strict replay may then skip them, which only earns a warning.
+
+A numbered loop over a set reaches the same names with other items in each process. So a step is saved with a digest of
+its arguments. A changed digest alone is harmless, as after a new literal. It is not if the old one appears elsewhere.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Collection, Iterator
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 import trio
 
-from huton._runtime.runs.records import WARNING_KEY, StepKind
+from huton._runtime.runs.records import WARNING_KEY, StepKind, refusal_name
+from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ABANDONED_PREFIX, BEFORE_RETRY, RESTART_KEY, ReplayLog
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.unwinding import Suspended
-from huton.tasks._workflows.enqueues import Enqueues
+from huton.tasks._workflows.arguments import digests_of
+from huton.tasks._workflows.enqueues import KEYED, Enqueues
 from huton.tasks._workflows.history import History, Order
 from huton.tasks.errors import ReplayMismatch
 
 EFFECTS: Final[tuple[StepKind, ...]] = ("step", "transact", "start")
 
 ADVICE: Final = (
-    "If the code has changed, restore it. Otherwise move any heartbeat, native sleep, native timeout or changing value "
-    "into a step, or use context.sleep and context.timeout. To let this run continue on the new path, drop strict=True"
+    "If the code has changed, restore it. Otherwise move any changing value into a step, and sort the items of a loop "
+    "over a set. To let this run continue on the new path, which can repeat an effect, pass strict=False"
 )
+
+CHECKED_KEY: Final = "checked"
 
 
 class PathCheck:
@@ -50,6 +58,8 @@ class PathCheck:
     Attributes:
         warning: what this replay has added to the replay log, if anything.
         has_new_step: whether this replay has saved the result of a step.
+        thread: that of a plain workflow.
+        digests: those of the arguments of the steps that this replay has reached, by name.
     """
 
     def __init__(
@@ -57,11 +67,15 @@ class PathCheck:
     ) -> None:
         self.warning: str | None = None
         self.has_new_step = False
+        self.thread: threading.Thread | None = None
+        self.digests: Final[dict[str, str | None]] = {}
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
         self._used: Final = used
         self._enqueues: Final = enqueues
+        if replay_log.get(WARNING_KEY) is not None and not replay_log.get(CHECKED_KEY):
+            attempt.is_strict = False  # The run has left its saved steps already, so it could never finish.
         self._is_done = not history.records or (not attempt.is_strict and replay_log.get(WARNING_KEY) is not None)
         if replay_log.get(RESTART_KEY) == 0:
             replay_log.put(RESTART_KEY, history.revision)
@@ -72,6 +86,57 @@ class PathCheck:
         self._cancelled: Final[list[str]] = []  # Those that ``list_abandoned`` has yet to list.
         self._lengths: Final[dict[object, int]] = {}  # The list's length up to the last call of each cancelled task.
         self._dropped: Final[set[str]] = set()  # Saved calls that only this replay has cancelled.
+        self._displaced: Final[dict[str, str]] = {}  # By its saved digest, each step that now has another one.
+        self._arrived: Final[dict[str, str]] = {}  # By its current digest, each step that was not saved with that.
+        self._outer_error: Final = sys.exception()
+        self._after_errors: Final[dict[str, tuple[int, BaseException | None]]] = {}
+        attempt.reactions = []
+
+    def check_thread(self, name: str) -> None:
+        """Stop a strict, plain workflow that begins the step *name* in another thread."""
+        if self._attempt.is_strict and self.thread is not None and self.thread is not threading.current_thread():
+            problem = (
+                f"the workflow calls {name!r} from another thread, so a replay cannot repeat the order of its steps"
+            )
+            self._attempt.refuse(ReplayMismatch(f"{problem}. Use an async workflow or children, or pass strict=False"))
+            raise Suspended
+
+    def check_arguments(
+        self,
+        kind: StepKind,
+        name: str,
+        target: object,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        *,
+        key: Callable[[str], str],
+    ) -> None:
+        """``report`` if the step *name* calls *target* with the arguments of another one. *key* is ``Context.key``."""
+        digests = digests_of(self._attempt.id, name, target, args, kwargs, key=key)
+        self.digests[name], found = " ".join(digests) or None, self._history.find(kind, name)
+        if not digests or (found is not None and found[1].digest in (None, self.digests[name])):
+            return
+        saved = [] if found is None else (found[1].digest or "").split()
+        self._arrived.update(dict.fromkeys({*digests} - {*saved}, name))
+        self._displaced.update(dict.fromkeys({*saved} - {*digests}, name))
+        for each in (*digests, *saved):
+            if (new := self._arrived.get(each)) and (old := self._displaced.get(each)):
+                self.report(f"give the step {new!r} the arguments of the saved step {old!r}")
+
+    def begin(self, name: str) -> None:
+        """Note the errors that precede the new or saved step *name*, which may be a reaction to one of them."""
+        if self._attempt.raised or sys.exception() is not None:
+            self._after_errors[name] = len(self._attempt.raised), sys.exception()
+
+    def _reactions_to(self, error: Exception) -> list[str]:
+        """Return the steps that have begun after the failure that *error* reports, and have not failed themselves."""
+        raised, causes = self._attempt.raised, self._attempt.causes(error)
+        first = next((number for number, (_, step) in enumerate(raised) if step in causes), len(raised))
+        own = [] if causes else [each for it in (error, *leaves(error)) for each in (it, it.__cause__, it.__context__)]
+        known = {id(each) for each in (None, self._outer_error, *(each for each, _ in raised))}
+        own_ids, failed = set(map(id, own)) - known, {step.name for _, step in raised if step.kind != "result"}
+        after = [name for name, (count, it) in self._after_errors.items() if count > first or id(it) in own_ids]
+        return [name for name in after if name not in failed and refusal_name(name) not in failed]
 
     @contextmanager
     def calling(self, kind: StepKind, name: str) -> Iterator[None]:
@@ -129,7 +194,7 @@ class PathCheck:
             found = self._history.find(kind, name)
             if found is None or (after is not None and found[0] < after):
                 continue
-            if found[1].error is None and not self._replay_log.get(f"optional/{name}"):
+            if found[1].error is None and self._replay_log.get(f"optional/{name}") in (None, KEYED):
                 return name
         self._is_done = True
         return None
@@ -145,6 +210,7 @@ class PathCheck:
         attempt = self._attempt
         if attempt.waits or attempt.is_lost or attempt.is_timed_out:
             return
+        attempt.reactions = self._reactions_to(error)
         saved = (self._history.find(each.kind, each.name) for each in attempt.causes(error, depth=0))
         orders = [order for order, _ in filter(None, saved)]
         if orders and (skipped := self.skipped(None, after=min(orders))) is not None:
@@ -172,7 +238,7 @@ class PathCheck:
         if self._attempt.is_strict:
             self._attempt.refuse(ReplayMismatch(f"the replay would {action}. {ADVICE}"))
             raise Suspended
-        self._warn(action, "To stop such runs, declare the workflow with strict=True")
+        self._warn(action, "To stop such runs, drop strict=False")
         self._is_done = True
 
     def _warn(self, action: str, advice: str) -> None:
@@ -180,3 +246,4 @@ class PathCheck:
             self.warning = f"a replay went on to {action}"
             self._attempt.logger.warning("%s may have changed its path: %s. %s", self._attempt, self.warning, advice)
             self._replay_log.put(WARNING_KEY, self.warning)
+            self._replay_log.put(CHECKED_KEY, self._attempt.is_strict)

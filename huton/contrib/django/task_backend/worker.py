@@ -8,7 +8,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
@@ -89,7 +89,9 @@ class BackendTasks(Application):
             for name, call in self._periodic_calls.items()
         }
 
-    def enqueue(self, store: RunStore, schedule: str, key: str, _slot: float | None, /) -> tuple[str, Call]:
+    def enqueue(
+        self, store: RunStore, schedule: str, key: str, _slot: float | None, _spans: ExitStack, /
+    ) -> tuple[str, Call]:
         call = attrs.evolve(self._periodic_calls[schedule], enqueued_at=store.now)
         if store.state(key) is None:
             self._backend._store(store.transaction, key, call)
