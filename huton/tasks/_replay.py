@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NoReturn
 import attrs
 
 import huton
-from huton._runtime.runs.records import UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
+from huton._runtime.runs.records import UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout, refusal_name
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import start_alone
@@ -198,6 +198,7 @@ def _unreached(context: Context | AsyncContext, state: State, history: History) 
     """Return the names of the steps, waits and timeouts that earlier replays have reached, but not this one."""
     attempt, names = context._attempt, []
     reached = {*context._used, *context._enqueues.repeated, *(name for _, name in attempt.waits)}
+    reached.update([*map(refusal_name, reached)])
     for kind, name in history.records:
         if kind in ("step", "transact", "start", "sleep", "rejected") and name not in reached:
             found = history.find("sleep", name)

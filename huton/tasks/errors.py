@@ -109,8 +109,7 @@ class ReplayMismatch(TaskError):
     """The stored error of a workflow that cannot be replayed safely with the worker's code.
 
     That code would end a wait differently than the run has seen it end, or its async body uses a timer or I/O outside a
-    step. Unless it has ``strict=False``, a workflow also gets this error if a replay would skip a saved step, or finish
-    a call that it had cancelled, or if the run has an argument that the worker's function lacks.
+    step. Unless it has ``strict=False``, a workflow also gets this error if a replay would leave its saved steps.
 
     The workflow cannot catch it. The run stays ready and keeps its tries. Workers replay it at least once a minute, so
     it continues after a rollback or a correction. ``huton tasks replay`` finds such runs before a deployment.
@@ -140,14 +139,20 @@ def replayed_failure(subject: str, error_type: str, traceback: str) -> StepFaile
     return failure
 
 
-def describe_rejection(error: InvalidRequest) -> dict[str, object]:
-    """Return the value of a "rejected" step, whose call has raised *error*."""
-    return {"message": shorten(str(error), MESSAGE_CHARACTERS), "oversized": isinstance(error, OversizedValue)}
+def describe_rejection(error: Exception, *, has_run: bool = False) -> dict[str, object]:
+    """Return the value of a "rejected" step, whose call has raised *error*, possibly after its function *has_run*."""
+    message = error.args[0] if len(error.args) == 1 and isinstance(error.args[0], str) else str(error)
+    is_oversized = isinstance(error, OversizedValue)
+    return {"message": shorten(message, MESSAGE_CHARACTERS), "oversized": is_oversized, "has_run": has_run}
 
 
-def replayed_rejection(step: Step) -> InvalidRequest:
-    """Return the error of a "rejected" *step*."""
-    return (OversizedValue if step.value["oversized"] else InvalidRequest)(step.value["message"])
+def replayed_rejection(step: Step) -> Exception:
+    """Return the error of a "rejected" *step*. That of a hook has only its class and its message."""
+    is_own = step.error is None or step.value["oversized"] or step.error[0] == _path(InvalidRequest)
+    if is_own or (error := _blank_error(step.error[0] if step.error else "")) is None:
+        return (OversizedValue if step.value["oversized"] else InvalidRequest)(step.value["message"])
+    error.args = (step.value["message"],)
+    return error
 
 
 def _path(kind: type) -> str:
@@ -156,10 +161,17 @@ def _path(kind: type) -> str:
 
 def _blank_error(error_type: str) -> Exception | None:
     """Return an instance of the imported class with the dotted path *error_type*, without arguments or attributes."""
-    path = error_type.split(".")
+    path, found = error_type.split("."), []
     for length in reversed(range(1, len(path))):
-        with suppress(Exception):  # The module is another one, or the constructor needs arguments.
-            kind: object = reduce(getattr, path[length:], sys.modules[".".join(path[:length])])
+        with suppress(Exception):  # The module is another one.
+            found.append(reduce(getattr, path[length:], sys.modules[".".join(path[:length])]))
+    if "<locals>" in path:  # Only its bases lead to such a class. The latest definition comes first.
+        kinds: list[type] = [Exception]
+        for base in kinds:
+            kinds += type.__subclasses__(base)
+        found += [each for each in reversed(kinds) if _path(each) == error_type]
+    for kind in found:
+        with suppress(Exception):  # The constructor needs arguments.
             if isinstance(kind, type) and issubclass(kind, Exception):
                 return kind.__new__(kind)
     return None

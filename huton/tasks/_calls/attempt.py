@@ -116,6 +116,7 @@ class Attempt:
         has_children: whether the workflow has started any.
         failures: the steps that have failed. They are saved only if the function carries on regardless.
         raised: each error that reports a failed step, child or wait, with that step.
+        reactions: see ``State.reactions``; None outside a workflow.
         handled: how many of *raised* the workflow has reacted to, by beginning another step.
         enqueued: the ids of the runs that the workflow has enqueued, and gets again in each replay.
         failed_runs: each error that reports the failure of one of those, with its id.
@@ -157,6 +158,7 @@ class Attempt:
     has_children: bool = False
     failures: list[Step] = attrs.Factory(list)
     raised: list[tuple[BaseException, Step]] = attrs.Factory(list)
+    reactions: list[str] | None = None
     handled: int = 0
     enqueued: set[str] = attrs.Factory(set)
     failed_runs: list[tuple[BaseException, str]] = attrs.Factory(list)

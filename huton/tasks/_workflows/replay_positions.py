@@ -29,7 +29,7 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
 
-from huton._runtime.runs.records import Step
+from huton._runtime.runs.records import Step, refusal_name
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.retries import requested_retry
 from huton.tasks._calls.unwinding import Suspended
@@ -147,4 +147,5 @@ class ReplayPosition:
 
 def _record_of(call: str, history: History) -> tuple[int, bytes] | None:
     kind, _, name = call.partition("/")
-    return history.records.get((kind, name)) or history.records.get(("rejected", name))
+    get = history.records.get
+    return get((kind, name)) or get(("rejected", name)) or get(("rejected", refusal_name(name)))

@@ -34,11 +34,13 @@ from huton._runtime.runs.records import (
     evolve,
     is_timeout,
     keys_of,
+    refusal_name,
     step_key,
 )
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton._util.system.annotations import result_type
+from huton.errors import OversizedValue
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.connection import UserChange
 from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
@@ -124,6 +126,7 @@ class BaseContext:
         self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
         self._path: Final = PathCheck(attempt, history, self._replay_log, self._used, self._enqueues)
         self._block_names: Final[set[str]] = set()
+        self._unsaved: Final[set[str]] = set()  # The steps whose function has returned a result that was rejected.
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
         self._branches: Branches | None = None
@@ -161,6 +164,7 @@ class BaseContext:
             loop.check_error(sys.exception())  # The workflow must not take that for a failure of its own work.
             if self._attempt.is_over:
                 unwind()
+        self._path.check_thread(name)
         if is_new:
             if check_name("the step's name", name) in self._used:
                 raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
@@ -183,8 +187,9 @@ class BaseContext:
         if name in passed or attempt.is_over or running_step.get() is not None or enclosing.get():
             return None
         passed.add(name)
-        if kind != "result":
+        if kind != "result" and (attempt.raised or sys.exception() is not None):
             attempt.handled = len(attempt.raised)
+            self._path.begin(name)
         if kind == "start":
             attempt.has_children, self._children[name] = True, saved()
         return saved
@@ -219,6 +224,7 @@ class BaseContext:
         """After *check*, return the saved step, or the one that *operation* saves. See also ``Branches.step``."""
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
+        self._path.begin(name)
         with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
             if check is not None:
                 await check()
@@ -343,9 +349,14 @@ class BaseContext:
                 return await operation(), None
             except StepFailed as error:
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
-            except huton.InvalidRequest as error:
-                rejection = self._failure(runtime, "rejected", name, describe_error(error))
-                return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
+            except Exception as error:
+                if kind == "step" and not isinstance(error, huton.InvalidRequest):
+                    raise
+                is_own = kind == "step" or type(error) in (huton.InvalidRequest, OversizedValue)
+                saved_as = name if is_own else refusal_name(name)
+                rejection = self._failure(runtime, "rejected", saved_as, describe_error(error))
+                value = describe_rejection(error, has_run=name in self._unsaved)
+                return attrs.evolve(rejection, value=value, duration=None), error
             finally:
                 self._operations.pop()
 
@@ -389,7 +400,7 @@ class BaseContext:
             state = attempt.own(stored)
             if step is None:
                 step = _new_step(kind, name, store.now, produce(store), order, duration=self._duration(kind, name))
-                store.save_step(self.id, step := evolve(step, error=error) if error else step)
+                store.save_step(self.id, step := evolve(step, error=error, digest=self._path.digests.get(name)))
                 if attempt.tries_left < state.tries - 1 and not state.has_progressed and self._is_progress(name):
                     store.save(self.id, state, attrs.evolve(state, has_progressed=True))
             return step
@@ -415,7 +426,8 @@ class BaseContext:
         try:
             return await self._save(runtime, kind, name, lambda _: data, error=error)
         except Suspended:
-            late, fence = evolve(_new_step(kind, name, time.time(), data), error=error), attempt.token.fence
+            late = evolve(_new_step(kind, name, time.time(), data), error=error, digest=self._path.digests.get(name))
+            fence = attempt.token.fence
             with suppress(huton.RequestError):
                 await attempt.connection.transact(runtime, lambda it: it.save_late_step(self.id, late, fence))
             raise
@@ -459,6 +471,7 @@ class BaseContext:
                 else ""
             )
             raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
+        self._path.check_arguments("step", name, target, args, kwargs, key=self.key)
         function = partial(target, *args, **kwargs)
         attempt, kind, is_awaiting = self._attempt, result_type(function), False
         returned: list[object] = []
@@ -472,8 +485,11 @@ class BaseContext:
             try:
                 return await self._save_result(runtime, name, self._dump(name, function, value, kind))
             except huton.InvalidRequest as error:
-                if refuses_hidden_field(error):  # The function has had its effect, so no later try may call it again.
-                    await self._save_result(runtime, name, describe_rejection(error), describe_error(error))
+                if not inspect.iscoroutine(value):  # The function has had its effect, so no later try may repeat it.
+                    self._unsaved.add(name)
+                    await self._save_result(
+                        runtime, name, describe_rejection(error, has_run=True), describe_error(error)
+                    )
                 raise self._final(error) from None
 
         def call() -> Any:
@@ -534,6 +550,7 @@ class BaseContext:
         self, runtime: Runtime, name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
         self._begin(name)
+        self._path.check_arguments("transact", name, function, args, kwargs, key=self.key)
         kind = result_type(function)
 
         def produce(store: RunStore) -> object:
@@ -572,18 +589,30 @@ class BaseContext:
                 self._enqueues.pass_wait(step)
         branches = self._branches_for(runtime)
         name = await self._enqueues.name(task, call, lambda run_id: self._at_once(runtime, partial(fetch, run_id)))
-        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
+        key = task._unique_key
+        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name) if key is None else derive_id(task.name, key)
+
+        def add(runtime: Runtime, call: Call) -> Awaitable[str]:
+            return self._attempt.persist(runtime, partial(task._add, runtime, run_id, call, may_exist=True))
+
+        is_alone = branches is None or branches.was_alone
+        if (
+            key is not None
+            and (was_made := self._enqueues.was_made(task, name, self._used, is_alone=is_alone)) is not None
+        ):
+            if was_made or self._attempt.new_steps is not None:
+                return run_id
+            return await self._at_once(runtime, lambda it: task._send(call, partial(add, it)))
 
         async def operation() -> Step:
-            add = partial(task._add, runtime, run_id, task._with_headers(call), may_exist=True)
-            added_id = await self._attempt.persist(runtime, add)
-            value = Exact.join(added_id, arguments_to_keep(task, call))
+            value = Exact.join(await task._send(call, partial(add, runtime)), arguments_to_keep(task, call))
             return await self._save(runtime, "transact", name, lambda _: value)
 
         check = partial(self._enqueues.check, task.name, name, branches)
         with self._path.calling("transact", name), self._enqueues.recording(task, call, name):
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
-        self._attempt.enqueued.add(saved_id)
+        if key is None:  # Other callers may share a run with a key, so the next try leaves it alone.
+            self._attempt.enqueued.add(saved_id)
         return saved_id
 
     def _timeout(self, name: str, duration: Seconds | datetime) -> Timeout:
@@ -704,10 +733,11 @@ class BaseContext:
 
         async def operation() -> Step:
             task._check_result_type()
-            call = task._with_headers(task._to_call(args, kwargs))
-            return await self._save(runtime, "start", name, partial(create, call))
+            call = task._to_call(args, kwargs)
+            return await task._send(call, lambda it: self._save(runtime, "start", name, partial(create, it)))
 
         self._begin(name)
+        self._path.check_arguments("start", name, task.name, args, kwargs, key=self.key)
         self._attempt.has_children = True
         with self._path.calling("start", name):
             step = await self._once(runtime, "start", name, operation)
