@@ -19,7 +19,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 import trio
 
@@ -61,6 +61,9 @@ MISUSES: Final = {
     "in the same thread as an async event loop": OTHER_LOOP,
 }
 """The messages with which trio, asyncio and asgiref refuse a call that never reaches this loop."""
+
+BARE_STEPS: Final = ("AsyncContext.step", "AsyncSteps.step")
+"""These coroutines run no code of the body, so they may start in any order."""
 
 # Any, throughout this module: the results of tasks, and the arguments of callbacks.
 
@@ -254,7 +257,7 @@ class _Future(_Numbered, asyncio.Future[Any]):
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
-    """``as_completed`` makes tasks of coroutines in the order of their addresses. It asks other tasks for their loop."""
+    """``as_completed`` starts coroutines in the order of their addresses. It asks only existing tasks for a loop."""
 
     _was_asked = False
 
@@ -263,10 +266,9 @@ class _Task(_Numbered, asyncio.Task[Any]):
         return super().get_loop()
 
     def add_done_callback(self, callback: Any, /, *, context: Context | None = None) -> None:
-        if not self._was_asked and "ascompleted" in getattr(callback, "__qualname__", "").lower().replace("_", ""):
-            # A bare step runs no code of the workflow, so its place does not matter.
-            if getattr(self.get_coro(), "__qualname__", "") not in ("AsyncContext.step", "AsyncSteps.step"):
-                super().get_loop().refuse(UNORDERED)  # type: ignore[attr-defined]  # a ``BodyLoop``
+        is_unordered = "ascompleted" in getattr(callback, "__qualname__", "").lower().replace("_", "")
+        if is_unordered and not self._was_asked and getattr(self.get_coro(), "__qualname__", "") not in BARE_STEPS:
+            cast("BodyLoop", self.get_loop()).refuse(UNORDERED)
         super().add_done_callback(callback, context=copy_context() if context is None else context)
 
 
