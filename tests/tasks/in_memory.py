@@ -287,8 +287,6 @@ class _Loop(asyncio.SelectorEventLoop):
         """Leave that to ``close``. asyncio would use a real thread, for which the virtual clock does not wait."""
 
 
-
-
 async def _offload(runtime, function):
     """Call *function* in a thread that runs only while the event loop stands still."""
     pauses, resumptions = SimpleQueue(), SimpleQueue()

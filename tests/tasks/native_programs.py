@@ -1,4 +1,4 @@
-"""Run random programs of asyncio or trio as workflows, on virtual time, and check that their replays agree.
+"""Run random programs of asyncio as workflows, under each kind of worker, and check that their replays agree.
 
     python -m tests.tasks.native_programs --seeds 0..99
 
@@ -9,14 +9,18 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     rejected        a step whose result cannot be stored; the workflow catches that
     transact, start ``context.transact`` or ``context.start``
     enqueue         ``Task.aenqueue``
-    sleep, nap      ``context.sleep``, or a native sleep
-    seq, group      children in turn, or in a task group or nursery
-    gather          children in ``asyncio.gather``
-    timeout, block  a child within a native timeout, or within ``context.timeout``
-    wait, wait on   children in ``asyncio.wait`` with a timeout; the latter then awaits the first one regardless
+    sleep, hop      ``context.sleep``, or some calls of ``asyncio.sleep(0)``
+    progress        ``Tasks.aprogress``
+    native          a timer, thread, socket or trio call outside a step
+    seq, group      children in turn, or in a task group
+    gather, join    children in ``asyncio.gather`` or ``context.gather``
+    locked          children in a task group, which share one lock
+    set, completed  children in the order of the set from ``asyncio.wait``, or in that of ``asyncio.as_completed``
+    block           a child within ``context.timeout``
+    wait, wait on   children in a race against ``context.sleep``; the latter then awaits the first one regardless
 
-Two fifths of the programs are *crowded*: they have several branches with many native sleeps, beside which a replay
-takes real time. Some others begin with *episodes*, which are ``(kind, name, method)``:
+Two fifths of the programs are *crowded*: they have several branches with much work between their steps.
+Some others begin with *episodes*, which are ``(kind, name, method)``:
 
     expired, failed the workflow catches an ``EventTimeout`` or a ``StepFailed``
     late            a write that only the first replay cancels, within its own task
@@ -25,17 +29,15 @@ takes real time. Some others begin with *episodes*, which are ``(kind, name, met
     broken          an error outside a step cancels a write, a cleanup step runs, and the try fails once
     broken twice    the same, but the cleanup step fails
 
-After each timeout, and at its end, the workflow runs a step that is named after what it has seen. The promises:
+After each timeout, and at its end, the workflow runs a step that is named after what it has seen. That includes the
+order in which all its calls have ended. The promises:
 
 - No run begins two such steps for one place, or goes on both with and without the result of a write, without a
   warning. A strict run never does.
-- Every run succeeds, except that a strict one may stop. After a warning, a run may also fail because it has asked for
-  the result of a step that an earlier replay cancelled.
-- A native sleep takes its full time in a replay. So beside a native timeout or within a block, it may stop any run
-  in which a wait or that block would otherwise end differently.
+- A run stops if it has reached a native call. Every other run succeeds, except that a strict one may stop. After a
+  warning, a run may also fail because it has asked for the result of a step that an earlier replay cancelled.
 - No step runs again after it has returned.
-- A program without native timeouts, native sleeps in blocks, and late or raced writes gets no warning, and does not
-  stop.
+- A program without late or raced writes gets no warning, and stops only at a native call.
 """
 
 from __future__ import annotations
@@ -55,27 +57,36 @@ import attrs
 import trio
 
 import huton
+from huton._runtime.runs.records import derive_id
 from huton.tasks import EventTimeout, StepFailed, Tasks
 from tests.tasks.in_memory import open_memory
 from tests.tasks.simulated import start_worker_on
 
 WORKERS = ("threads", "asyncio", "trio")
-LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
-CROWDED_LEAVES = ("step", "plain", "sleep", "nap")
+LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected", "progress")
+CROWDED_LEAVES = ("step", "plain", "sleep", "hop", "progress")
 WRITES = ("transact", "start", "enqueue")
-NATIVE_TIMEOUTS = ("timeout", "wait", "wait on")
+PARENTS = ("seq", "group", "gather", "join", "locked", "set", "completed", "block", "block", "wait", "wait on")
 RACES = ("late", "raced")
+VERDICTS = ("same", "refused", "warned", "stopped")
+
+NATIVE_CALLS = (
+    lambda: asyncio.sleep(0.01),
+    lambda: asyncio.to_thread(int),
+    lambda: asyncio.get_running_loop().getaddrinfo("localhost", 0),
+    trio.lowlevel.cancel_shielded_checkpoint,
+)
 
 SEEDS_PER_CLUSTER = 10
 
 
-def generate(random, depth, leaves, parents, numbers):
+def generate(random, depth, leaves, numbers):
     name = str(next(numbers))
     if depth == 0:
         return random.choice(leaves), name, random.choice((0.05, 0.4, 1.2)), []
-    kind = random.choice(parents)
-    size = 1 if kind in ("timeout", "block", "wait on") else 2
-    children = [generate(random, random.randrange(depth), leaves, parents, numbers) for _ in range(size)]
+    kind = random.choice(PARENTS)
+    size = 1 if kind in ("block", "wait on") else 2
+    children = [generate(random, random.randrange(depth), leaves, numbers) for _ in range(size)]
     return kind, name, random.choice((0.25, 0.8, 6)), children
 
 
@@ -87,14 +98,6 @@ def generate_episodes(random):
     return [(kind, f"episode {kind}", random.choice(WRITES)) for kind in kinds]
 
 
-def kinds_in(node):
-    return {node[0]}.union(*map(kinds_in, node[3]))
-
-
-def has_nap_in_block(node):
-    return "nap" in kinds_in(node) if node[0] == "block" else any(map(has_nap_in_block, node[3]))
-
-
 @attrs.define
 class Program:
     """A program, and what its replays have done."""
@@ -103,7 +106,9 @@ class Program:
     worker: str
     is_strict: bool
     episodes: list
-    child: object = None
+    tasks: object = None
+    has_native_call: bool = False
+    ended: list = attrs.Factory(list)
     calls: Counter = attrs.Factory(Counter)
     returns: Counter = attrs.Factory(Counter)
     paths: defaultdict = attrs.Factory(lambda: defaultdict(set))
@@ -111,22 +116,23 @@ class Program:
     @classmethod
     def of(cls, seed):
         random, worker = Random(seed), WORKERS[seed // SEEDS_PER_CLUSTER % len(WORKERS)]
-        parents = ["seq", "group"] + ["gather"] * (worker != "trio")
-        if random.random() < 0.2:
-            parents += ["block"] * 2
-        else:
-            parents += ["timeout"] * 2 + ["wait", "wait on"] * (worker != "trio")
         if seed % 500 >= 300:
             numbers = count(1)
-            branches = [generate(random, depth, CROWDED_LEAVES, parents, numbers) for depth in (1, 2, 3)]
+            branches = [generate(random, depth, CROWDED_LEAVES, numbers) for depth in (1, 2, 3)]
             return cls(("group", "0", 0, random.sample(branches, 3)), worker, is_strict=seed % 4 == 1, episodes=[])
-        leaves = LEAVES + ("nap",) * (random.random() < 0.4) + WRITES * (seed % 5 in (2, 3))
-        tree = generate(random, 3, leaves, parents, count())
+        leaves = (
+            LEAVES
+            + ("hop",) * (random.random() < 0.4)
+            + ("native",) * (random.random() < 0.1)
+            + WRITES * (seed % 5 in (2, 3))
+        )
+        tree = generate(random, 3, leaves, count())
         return cls(tree, worker, is_strict=seed % 2 == 1, episodes=generate_episodes(random) if seed % 10 > 6 else [])
 
     async def run(self, context):
         for episode in self.episodes:
             await self.play(context, *episode)
+        self.ended = []
         await self.commit(context, "end", await self.evaluate(context, self.tree))
         await context.sleep("first replay", 0.2)
         await context.sleep("second replay", 0.2)
@@ -140,7 +146,7 @@ class Program:
                 raise ConnectionError(name)
 
         async def fail_later():
-            await self.sleep(0)
+            await asyncio.sleep(0)
             await fail(is_first)
 
         if kind in ("expired", "failed"):
@@ -164,15 +170,7 @@ class Program:
         async def branch():
             finished.append(await write())
 
-        if self.worker == "trio":
-            async with trio.open_nursery() as nursery:
-                if in_task:
-                    nursery.start_soon(branch)
-                if is_cancelled:
-                    nursery.cancel_scope.cancel()
-                if not in_task:
-                    await branch()
-        elif in_task:
+        if in_task:
             task = asyncio.create_task(branch())
             await asyncio.sleep(0)
             if is_cancelled:
@@ -189,7 +187,8 @@ class Program:
         return bool(finished)
 
     async def commit(self, context, place, seen):
-        await context.step(f"{place}: {seen}", lambda: self.paths[place].add(str(seen)))
+        path = derive_id(seen, self.ended)
+        await context.step(f"{place}: {path}", lambda: self.paths[place].add(path))
         return seen
 
     async def sleep(self, seconds):
@@ -200,24 +199,26 @@ class Program:
         evaluate = partial(self.evaluate, context)
         if not children:
             await self.call(context, kind, name, seconds)
+            self.ended.append(name)
             return name
         if kind == "seq":
             return [await evaluate(each) for each in children]
-        if kind == "gather":
-            return list(await asyncio.gather(*map(evaluate, children)))
+        if kind in ("gather", "join"):
+            return list(await (asyncio if kind == "gather" else context).gather(*map(evaluate, children)))
         if kind == "group":
             return await self.group(evaluate, children)
-        if kind in ("wait", "wait on"):
+        if kind == "locked":
+            return await self.group(partial(self.locked, asyncio.Lock(), evaluate), children)
+        if kind in ("set", "completed", "wait", "wait on"):
             return await self.wait(context, node)
         result = "late"
-        with suppress(TimeoutError):
-            if kind == "timeout" and self.worker == "trio":
-                with trio.move_on_after(seconds):
-                    result = await evaluate(children[0])
-            else:
-                async with context.timeout(name, seconds) if kind == "block" else asyncio.timeout(seconds):
-                    result = await evaluate(children[0])
+        with suppress(TimeoutError), context.timeout(name, seconds):
+            result = await evaluate(children[0])
         return await self.commit(context, name, result)
+
+    async def locked(self, lock, evaluate, node):
+        async with lock:
+            return await evaluate(node)
 
     async def call(self, context, kind, name, seconds):
         async def step():
@@ -232,12 +233,25 @@ class Program:
             time.sleep(seconds)
             self.returns[name] += 1
 
-        if kind in ("sleep", "nap"):
-            await (context.sleep(name, seconds) if kind == "sleep" else self.sleep(seconds))
+        if kind == "sleep":
+            await context.sleep(name, seconds)
+        elif kind == "hop":
+            for _ in range(int(seconds * 20)):
+                await asyncio.sleep(0)
+        elif kind == "progress":
+            await self.tasks.aprogress(seconds)
+        elif kind == "native":
+            self.has_native_call |= not context._attempt.is_over
+            with suppress(Exception):
+                await NATIVE_CALLS[int(name) % len(NATIVE_CALLS)]()
         elif kind == "transact":
             await context.transact(name, lambda _: None)
         elif kind in WRITES:
-            await (context.start(name, self.child, name) if kind == "start" else self.child.aenqueue(name))
+            await (
+                context.start(name, self.tasks.registered["child"], name)
+                if kind == "start"
+                else self.tasks.registered["child"].aenqueue(name)
+            )
         elif kind == "retried":
             await context.using(tries=2, backoff=0.1).step(name, step)
         else:
@@ -250,31 +264,32 @@ class Program:
         async def branch(index):
             results[index] = await evaluate(children[index])
 
-        if self.worker == "trio":
-            async with trio.open_nursery() as nursery:
-                for index in range(len(children)):
-                    nursery.start_soon(branch, index)
-        else:
-            async with asyncio.TaskGroup() as group:
-                for index in range(len(children)):
-                    group.create_task(branch(index))
+        async with asyncio.TaskGroup() as group:
+            for index in range(len(children)):
+                group.create_task(branch(index))
         return results
 
     async def wait(self, context, node):
         kind, name, seconds, children = node
         branches = [asyncio.ensure_future(self.evaluate(context, each)) for each in children]
+        timer = asyncio.ensure_future(context.sleep(name, seconds if kind.startswith("wait") else 3600))
         try:
-            done, _ = await asyncio.wait(branches, timeout=seconds)
-            results = [each.result() if each in done else "late" for each in branches]
+            if kind == "set":
+                return [each.result() for each in (await asyncio.wait(branches))[0]]
+            if kind == "completed":
+                return [await each for each in asyncio.as_completed(branches)]
+            while not timer.done() and (pending := [each for each in branches if not each.done()]):
+                await asyncio.wait([timer, *pending], return_when=asyncio.FIRST_COMPLETED)
+            results = [each.result() if each.done() else "late" for each in branches]
             if kind == "wait on":
                 await branches[0]
         finally:
-            for each in branches:
+            for each in (timer, *branches):
                 each.cancel()
         return await self.commit(context, name, results)
 
     def verdict(self, info):
-        """Return "same", "warned" or "stopped" if the run has kept the promises, and otherwise what it did."""
+        """Return one of ``VERDICTS`` if the run has kept the promises, and otherwise what it did."""
         is_stopped = has_stopped(info)
         if any(len(each) > 1 for each in self.paths.values()) and (self.is_strict or not info.warnings):
             return f"took two paths: {dict(self.paths)}"
@@ -283,12 +298,12 @@ class Program:
         lacks_result = info.status == "failed" and "an earlier replay cancelled it" in info.errors[-1]
         if info.status != "successful" and not is_stopped and not (lacks_result and info.warnings):
             return f"is {info.status}: {info.errors[-1:]}"
-        kinds = kinds_in(self.tree) | {kind for kind, _, _ in self.episodes}
         alarm = info.errors[-1] if is_stopped else "".join(info.warnings)
-        depends_on_nap = has_nap_in_block(self.tree) or ("nap" in kinds and not kinds.isdisjoint(NATIVE_TIMEOUTS))
-        if alarm and kinds.isdisjoint(NATIVE_TIMEOUTS + RACES) and not depends_on_nap:
+        if self.has_native_call:
+            return "refused" if is_stopped and "outside a step" in alarm else f"ignored a native call: {alarm}"
+        if alarm and not any(kind in RACES for kind, _, _ in self.episodes):
             return f"raised a false alarm: {alarm}"
-        if is_stopped and not self.is_strict and not (depends_on_nap and "would now" in alarm):
+        if is_stopped and not self.is_strict:
             return f"stopped: {info.errors[-1]}"
         return "stopped" if is_stopped else "warned" if info.warnings else "same"
 
@@ -300,8 +315,8 @@ def has_stopped(info):
 def check(seeds, *, in_memory=False, program_of=Program.of):
     """Return the verdict for each of *seeds*, which must share a kind of worker. In memory, pass one at a time."""
     tasks = Tasks("unused")
-    child = tasks.task(lambda name: None, name="child")
-    programs = {seed: attrs.evolve(program_of(seed), child=child) for seed in seeds}
+    tasks.task(lambda name: None, name="child")
+    programs = {seed: attrs.evolve(program_of(seed), tasks=tasks) for seed in seeds}
 
     async def flow(context, seed: int):
         await programs[seed].run(context)
@@ -335,7 +350,7 @@ def check(seeds, *, in_memory=False, program_of=Program.of):
 
 
 def broken(verdicts):
-    return {seed: each for seed, each in verdicts.items() if each not in ("same", "warned", "stopped")}
+    return {seed: each for seed, each in verdicts.items() if each not in VERDICTS}
 
 
 def main():

@@ -15,7 +15,6 @@ deploys an edit, and runs a worker. The model checks that:
 from __future__ import annotations
 
 import argparse
-import asyncio
 import copy
 import itertools
 import logging
@@ -26,7 +25,6 @@ from dataclasses import make_dataclass
 from random import Random
 
 import attrs
-import trio
 
 import huton
 from huton.tasks import Tasks
@@ -43,7 +41,6 @@ SAFE = ("nothing", "rename function", "wrap in function", "inline function", "ad
 EDITS = (
     *SAFE,
     "remove field",
-    "add native",
     "remove timeout",
     "rename timeout",
     "widen",
@@ -88,7 +85,7 @@ class Author:
         return Part(kind, f"{kind}{next(self.numbers)}", list(body), self.random.choice((0.6, 0.9, 1.7, 2.6)))
 
     def parts(self, depth=0):
-        nested = ("function", "named", "named") + ("native", "native", "native", "fork") * self.is_async
+        nested = ("function", "named", "named") + ("named", "fork", "fork") * self.is_async
         simple = (*WAITS, "event", "event", "step", "enqueue")
         kinds = self.random.choices((nested, simple + nested, simple)[depth], k=self.random.randint(1, 2) + (not depth))
         return [self.part(kind, self.parts(depth + 1) if kind in nested else ()) for kind in kinds]
@@ -98,8 +95,8 @@ class Author:
         kinds = {
             "rename function": ["function"],
             "inline function": ["function"],
-            "remove timeout": ["named", "native"],
-            "widen": ["named", "native"],
+            "remove timeout": ["named"],
+            "widen": ["named"],
             "rename timeout": ["named"],
             "remove call": [*WAITS, "step", "enqueue"],
             "reorder branches": ["fork"],
@@ -117,7 +114,7 @@ class Author:
             del program.fields[:1]
         elif edit.startswith("rename"):
             part.name = self.part(part.kind).name
-        elif edit in ("wrap in function", "add named") or (edit == "add native" and self.is_async):
+        elif edit in ("wrap in function", "add named"):
             parent.body[index] = self.part(edit.split()[-1], [part])
         elif edit in ("inline function", "remove timeout", "remove call"):
             part.kind = "sequence"
@@ -138,7 +135,6 @@ class Author:
 
 def source(program, style):
     define, wait = ("def", "") if style == "plain" else ("async def", "await ")
-    native = "with trio.fail_after" if style == "trio" else "async with asyncio.timeout"
 
     def block(head, lines):
         return [f"{head}:", *[f"    {line}" for line in lines or ["pass"]]]
@@ -160,8 +156,7 @@ def source(program, style):
             return [*arms, f"await concurrently({', '.join(f'{name}_{n}' for n in range(len(part.body)))})"]
         if part.kind == "sequence":
             return inner
-        head = f"{native}(" if part.kind == "native" else f"with context.timeout({name!r}, "
-        return block("with suppress(TimeoutError, trio.TooSlowError)", block(f"{head}{part.seconds})", inner))
+        return block(f"with suppress(TimeoutError), context.timeout({name!r}, {part.seconds})", inner)
 
     return "\n".join(
         block(f"{define} flow(context, order: Order)", [*write(program.root), f"{wait}context.event('end')"])
@@ -200,7 +195,7 @@ class World:
             self.act(order.name)
 
         notify.__annotations__["order"] = order
-        names = {"asyncio": asyncio, "trio": trio, "suppress": suppress, "concurrently": concurrently, "Order": order}
+        names = {"suppress": suppress, "concurrently": concurrently, "Order": order}
         names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify, name="notify")}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
@@ -252,7 +247,7 @@ def play(random, world):
                 world.log.append(f"send {(event := events.pop(random.randrange(len(events))))}")
                 run.send(event, "sent")
         verdict = world.predict(tasks, run)
-        # A block that has expired ends at an added step, so the replay skips the native timeouts after that step.
+        # A block that has expired ends at an added step, so the replay skips the timeouts after that step.
         expected = ("same", "unused records") if counts["unused records", False] else ("same",)
         assert verdict in expected if is_pristine else verdict != "broken"
         world.log.append(edit := random.choice(EDITS))
@@ -281,8 +276,6 @@ def play_in_block(random, world):
     author, edit = Author(random, world.style), random.choice(("add wait", "rename wait", "add steps"))
     block = Part("named", "all", [*author.parts(), Part("event", "never")], seconds=4)
     parts = [part for _, part in block.walk()]
-    for part in parts:
-        part.kind = "fork" if part.kind == "native" else part.kind
     tasks, flow, order = world.deploy(program := Program(block, []))
     run = flow.enqueue(order("root"))
     for part in random.sample(parts[:-1], len(parts) - 1):

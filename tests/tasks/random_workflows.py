@@ -17,7 +17,7 @@ A workflow is a list of instructions, which ``Interpreter`` executes and ``expec
     first        the first of a child and an event that never arrives
     fork LISTS   concurrent branches; a replay must see them end in the same order
     race         a step and a child that end at nearly the same time; a replay must see them in the same order
-    impatient    an event that never arrives, within a timeout of asyncio or trio
+    impatient    an event that never arrives, in a race against a sleep
     line         children that share a limit; with one slot, they must run in the order of their starts
     abandoned    a slow step, for which an async workflow stops waiting
 """
@@ -30,7 +30,7 @@ import inspect
 import logging
 import time
 from collections import Counter
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from math import inf
@@ -38,13 +38,12 @@ from random import Random
 from unittest import mock
 
 import attrs
-import trio
 
 import huton
 from huton._runtime.runs.records import UNFINISHED
 from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks
 from huton.tasks._calls.connection import Connection
-from huton.tasks._calls.runtimes import ASYNCIO, complete, current_runtime
+from huton.tasks._calls.runtimes import complete
 from huton.tasks._workflows import history
 
 FAULTS = ("crash before", "crash after", "lost reply")
@@ -133,19 +132,15 @@ async def resolved(value):
 
 
 async def concurrently(*functions):
-    if current_runtime() is ASYNCIO:
-        await asyncio.gather(*[function() for function in functions])
-    else:
-        async with trio.open_nursery() as nursery:
-            for function in functions:
-                nursery.start_soon(function)
+    """Run *functions* as the branches of a workflow. The first error cancels the others."""
+    await AsyncContext.gather(None, *[function() for function in functions])
 
 
 class Interpreter:
     """The tasks that execute instructions."""
 
-    def __init__(self, world, library):
-        self.world, self.library, self.tasks = world, library, Tasks("unused")
+    def __init__(self, world):
+        self.world, self.tasks = world, Tasks("unused")
         self.flows = [
             self.tasks.workflow(lambda *args: complete(self.run(*args)), name="plain", **OPTIONS),
             self.tasks.workflow(self.run, **OPTIONS),
@@ -190,11 +185,12 @@ class Interpreter:
                 await resolved(context.step(name, self.act, name, 0))
         elif kind == "abandoned":
             if isinstance(context, AsyncContext):  # After a crash, the step's saved result may win.
-                await self.remember(context, name, await self.finishes_in_time(context.step(name, time.sleep, 0.5)))
+                step = context.step(name, time.sleep, 0.5)
+                await self.remember(context, name, await self.finishes_in_time(context, name, step))
         elif kind == "race":
             await self.race(context, name)
         elif kind == "impatient":
-            if isinstance(context, AsyncContext) and await self.finishes_in_time(context.event(name)):
+            if isinstance(context, AsyncContext) and await self.finishes_in_time(context, name, context.event(name)):
                 return ["unexpected"]
         elif kind == "transact":
             await resolved(context.transact(name, self.increment, name))
@@ -243,17 +239,18 @@ class Interpreter:
         if interruptions:
             with suppress(TimeoutError), context.timeout(name, 0.2):
                 return ["unexpected", await context.event(name)]
-        if interruptions > 1 and await self.finishes_in_time(context.event(name)):
+        if interruptions > 1 and await self.finishes_in_time(context, name, context.event(name)):
             return ["unexpected"]
         if interruptions:
             await context.step(f"{name} remind", int)
         return await context.event(name, str)
 
-    async def finishes_in_time(self, step):
-        with suppress(TimeoutError), trio.move_on_after(0.2) if self.library is trio else nullcontext():
-            await (step if self.library is trio else asyncio.wait_for(step, 0.2))
-            return True
-        return False
+    async def finishes_in_time(self, context, name, call):
+        branches = [asyncio.create_task(call), asyncio.create_task(context.sleep(f"{name} limit", 0.2))]
+        done, (loser,) = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+        loser.cancel()
+        await asyncio.wait([loser])
+        return branches[0] in done
 
     async def remember(self, context, name, observation):
         """Check that every replay makes the same *observation*."""
@@ -269,7 +266,7 @@ class Interpreter:
         async def run(index):
             results[index] = await self.run(context, arms[index])
 
-        await concurrently(*[partial(run, index) for index in range(len(arms))])
+        await (asyncio if len(name) % 2 else context).gather(*map(run, range(len(arms))))
         await self.remember(context, name, list(results))
         return [results[index] for index in range(len(arms))]
 
@@ -360,7 +357,7 @@ def client(case, interpreter):
 def check(case, fault=None, target=0):
     """Run *case* with *fault* at the commit number *target*, and return the number of commits."""
     world, transact = World(), Connection.transact
-    interpreter = Interpreter(world, trio if case.worker == "trio" else asyncio)
+    interpreter = Interpreter(world)
 
     async def faulty_transact(connection, runtime, *args, **kwargs):
         world.commits += 1

@@ -23,4 +23,4 @@ def test_random_edits_within_a_block_forget_no_wait(seed):
 def test_a_random_native_program_keeps_its_path_unless_it_has_a_race(seed):
     has_race = any(kind in native_programs.RACES for kind, _, _ in native_programs.Program.of(seed).episodes)
 
-    assert native_programs.check([seed], in_memory=True)[seed] in ["same", *["stopped", "warned"] * has_race]
+    assert native_programs.check([seed], in_memory=True)[seed] in ["same", "refused", *["stopped", "warned"] * has_race]

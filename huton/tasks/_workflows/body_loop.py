@@ -133,10 +133,10 @@ class BodyLoop(IsolatedLoop):
 
     def refuse(self, activity: str) -> NoReturn:
         """Stop the run, because the workflow does *activity*."""
-        self.stop(activity)
+        self.stop_run(activity)
         unwind()
 
-    def stop(self, activity: str) -> None:
+    def stop_run(self, activity: str) -> None:
         """Like ``refuse``, but raise nothing."""
         if self._ending is None:
             advice = "The run continues once a worker has the corrected code"
@@ -146,10 +146,10 @@ class BodyLoop(IsolatedLoop):
         """Stop the run if *error* shows that the body has tried to reach another event loop."""
         for each in () if error is None else leaves(error):
             if isinstance(each, huton.WrongThread):
-                self.stop(OTHER_LOOP)
+                self.stop_run(OTHER_LOOP)
             for message, activity in MISUSES.items() if type(each) is RuntimeError else ():
                 if message in str(each):
-                    self.stop(activity)
+                    self.stop_run(activity)
 
     def _serve(self, main: Coroutine[Any, Any, T], task: Future[asyncio.Task[T]]) -> None:
         asyncio._set_running_loop(self)
@@ -157,9 +157,9 @@ class BodyLoop(IsolatedLoop):
         try:
             task.set_result(self.create_task(main))
             self._to_body.get()
-            while self._ending is None:
+            while not self._is_ending():
                 self._run_callbacks()
-                if self._ending is None and (self._attempt.is_over or not self._resume()):
+                if not self._is_ending() and (self._attempt.is_over or not self._resume()):
                     self._to_worker.put(None)
                     self._to_body.get()
             for _ in range(UNWINDS_MAX):
@@ -169,6 +169,9 @@ class BodyLoop(IsolatedLoop):
         finally:
             asyncio._set_running_loop(None)
             self._to_worker.put(None)
+
+    def _is_ending(self) -> bool:
+        return self._ending is not None
 
     def _run_callbacks(self) -> None:
         ending = self._ending
@@ -183,7 +186,7 @@ class BodyLoop(IsolatedLoop):
                 pass
             except (Exception, asyncio.CancelledError) as error:
                 self.call_exception_handler({"message": "a callback has failed", "exception": error})
-        self.stop(POLLING)
+        self.stop_run(POLLING)
 
     def _close_generator(self, generator: Any) -> None:
         if self.is_current:  # The garbage collector can call this in any thread.
@@ -194,12 +197,12 @@ class BodyLoop(IsolatedLoop):
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]  # any arguments
         handle = asyncio.Handle(callback, args, self, context := copy_context() if context is None else context)
         if asyncio._get_running_loop() is not self:
-            self.stop(OTHER_LOOP)  # An error would hit a step, or a thread of another library.
+            self.stop_run(OTHER_LOOP)  # An error would hit a step, or a thread of another library.
         self._ready.append((handle, context, callback, args))
         return handle
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]  # any arguments
-        self.stop(THREAD)
+        self.stop_run(THREAD)
         return asyncio.Handle(callback, args, self, context)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -293,12 +296,15 @@ class _Guarded(Coroutine[Any, Any, Any]):
         is_suspended = self._loop._ending is Suspended and not isinstance(error, GeneratorExit)
         return self._step(self._coroutine.throw, Suspended() if is_suspended else error)
 
+    def close(self) -> None:
+        self._coroutine.close()
+
     def _step(self, resume: Callable[[Any], Any], value: object) -> Any:
         loop, attempt = self._loop, self._loop._attempt
         try:
             awaited = resume(value)
             if awaited is not None and not (asyncio.isfuture(awaited) and awaited.get_loop() is loop):
-                loop.stop(OTHER_LOOP if asyncio.isfuture(awaited) else TRIO_CALL)
+                loop.stop_run(OTHER_LOOP if asyncio.isfuture(awaited) else TRIO_CALL)
                 with suppress(StopIteration):
                     self._coroutine.throw(Suspended())
                 raise Suspended

@@ -87,7 +87,7 @@ class Branches:
     ) -> None:
         self.was_alone = False
         self.runtime: Final = current_runtime()
-        self.loop: Final = BodyLoop(attempt, self._continue)
+        self.loop: Final = BodyLoop(attempt, self._continue)  # type: ignore[abstract]  # it refuses the rest
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
@@ -105,13 +105,14 @@ class Branches:
         self._numbers: Final = itertools.count()
         self._look_at = inf
 
-    async def conduct(self, workflow: Callable[[], Awaitable[T] | T], spawn: Spawn) -> T:
+    async def conduct(self, workflow: Callable[[], Awaitable[T]], spawn: Spawn) -> T:
         """Run *workflow*. Unless it succeeds, also wait for its running steps, which a replay would repeat."""
         attempt = self._attempt
 
         async def begin() -> T:
             try:
-                result: T = await value if inspect.isawaitable(value := workflow()) else value
+                value: Any = workflow()  # A decorator may return a result without calling the function.
+                result: T = await value if inspect.isawaitable(value) else value
                 return result
             finally:
                 attempt.is_over = True
@@ -282,7 +283,7 @@ class Branches:
             if recorded := next((each.recorded for each in self._parked if each.recorded), None):
                 attempt.refuse(recorded.mismatch())
             elif not waits:
-                self.loop.stop(DEADLOCK)
+                self.loop.stop_run(DEADLOCK)
             else:
                 self._blocks.check_wait(None)
         attempt.waits.update(waits)

@@ -20,8 +20,9 @@ def native_timeouts(history: History, replay_log: ReplayLog, timers: Mapping[str
     running = [name for name in timers if TIMEOUT_NAME.fullmatch(name) and name not in history.timeouts]
     live, found = {*expired, *running}, dict[str, list[str]]()
     for key in replay_log.keys("point/") if live else ():
-        _, timeouts, waits, _, branches, *_ = *replay_log.get(key), None, {}
+        point = replay_log.get(key)
+        timeouts, waits, branches = point[1], point[2], point[4] if point[4:] else {}
         for wait in waits:
-            own = [name for name in timeouts if (branches or {}).get(name, [wait])[0] == wait]
+            own = [name for name in timeouts if branches.get(name, [wait])[0] == wait]
             found.setdefault(wait, []).extend(name if name in live else "" for name in own)
     return found
