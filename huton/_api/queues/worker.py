@@ -92,7 +92,7 @@ class Worker:
         self._backend = backend
         self._grace_s = delay_ns(grace, "grace") / 1e9
         self._is_burst = check_flag("burst", burst)
-        self._is_started = False
+        self._is_started = self._is_grace_over = False
         self._idle: dict[Slot, None] = {}
         # The slots that have a job. The function may still be running after it has finished its job.
         self._busy: dict[Slot, None] = {}
@@ -161,9 +161,10 @@ class Worker:
                 else:
                     await trio.sleep_forever()
             self.stop()
-            with self._grace_scope, trio.move_on_after(self._grace_s):
+            with self._grace_scope, trio.move_on_after(self._grace_s) as grace:
                 while self._open or self._busy:
                     await self._changed.wait()
+            self._is_grace_over = grace.cancelled_caught and not self._grace_scope.cancel_called
             self.abort()
             with trio.move_on_after(RELEASE_TIMEOUT_S):
                 while self._open:
@@ -236,7 +237,10 @@ class Worker:
 
     def _on_done(self, lease: Lease) -> None:
         del self._open[lease]
-        if lease.loss_reason:
+        if lease.loss_reason == STOPPED_REASON:
+            if self._is_grace_over:
+                log.warning("%s has outlasted the worker's grace period, and will run again", lease)
+        elif lease.loss_reason:
             log.warning("%s", lease.lost_error())
         elif lease.error is not None and lease.ending is not None and lease.ending.action == "ack":
             log.warning("%s; the job may run again", lease.error)

@@ -6,10 +6,11 @@ import asyncio
 import decimal
 import threading
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import Context, copy_context
-from functools import partial
+from functools import partial, wraps
 from math import inf
 from typing import Any, Final
 
@@ -19,7 +20,8 @@ import huton
 import huton.aio
 import huton.sync
 from huton._runtime.runs.records import pause_key
-from huton.tasks._calls.loops import Loop
+from huton.tasks._calls.attempt import current_attempt
+from huton.tasks._calls.loops import AttemptExecutor, Loop
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, complete, start_thread
 from huton.tasks._calls.supervisor import ABANDONED_THREADS_MIN, HANDOVER_S, POLL_S, Supervisor
 from huton.tasks._worker.application import Application, Delivery, Outcome
@@ -164,7 +166,7 @@ class Worker:
             await self._settle(ASYNCIO, job, outcome, stop)
 
         portal = ASYNCIO.portal()
-        with self._serving(lambda: portal(stop.set)):
+        with self._serving(lambda: portal(stop.set)), _counting_threads(asyncio.get_running_loop()):
             async with ASYNCIO.spawner() as spawn:
                 self.supervisor.loop = Loop(spawn)
                 await self._serve_in_tasks(handle, stop)
@@ -260,6 +262,8 @@ class Worker:
     async def _settle(
         self, runtime: Runtime, job: huton.sync.Job[bytes] | huton.aio.Job[bytes], outcome: Outcome, stop: Any
     ) -> None:
+        if outcome.action == "release" and outcome.reason and not stop.is_set():  # A stopping worker reports a total.
+            self._application.log.warning("%s", outcome.reason)
         if is_paused := outcome.action == "pause":
             job._inner._lease.counts_release = False  # Each slot releases this job once.
         await settle(self._connection, runtime, job, outcome)
@@ -309,6 +313,29 @@ class Worker:
             BLOCKING.event_of(releasing).wait(HANDOVER_S)
             self.released.set()
         self.supervisor.release_runs()
+
+
+_workers_by_loop: Final = Counter[asyncio.AbstractEventLoop]()
+
+
+@contextmanager
+def _counting_threads(loop: Any) -> Iterator[None]:
+    """Give the tasks in *loop* an ``AttemptExecutor``. A replaced default executor could not be restored."""
+    original, own = loop.run_in_executor, AttemptExecutor()
+
+    def run_in_executor(executor: object, func: Callable[..., object], *args: object) -> Any:
+        return original(own if executor is None and current_attempt.get() is not None else executor, func, *args)
+
+    if not _workers_by_loop[loop]:
+        loop.run_in_executor = wraps(original)(run_in_executor)
+    _workers_by_loop[loop] += 1
+    try:
+        yield
+    finally:
+        _workers_by_loop[loop] -= 1
+        if not _workers_by_loop[loop]:
+            del _workers_by_loop[loop]
+            loop.run_in_executor = getattr(loop.run_in_executor, "__wrapped__", loop.run_in_executor)
 
 
 def _join(threads: Sequence[threading.Thread]) -> None:
