@@ -131,7 +131,8 @@ class PathCheck:
     def _reactions_to(self, error: Exception) -> list[str]:
         """Return the steps that have begun after the failure that *error* reports, and have not failed themselves."""
         raised, causes = self._attempt.raised, self._attempt.causes(error)
-        first = next((number for number, (_, step) in enumerate(raised) if step in causes), len(raised))
+        repeated = [*causes, *self._attempt.failures]  # A retry also repeats a failure that is not saved.
+        first = next((number for number, (_, step) in enumerate(raised) if step in repeated), len(raised))
         own = [] if causes else [each for it in (error, *leaves(error)) for each in (it, it.__cause__, it.__context__)]
         known = {id(each) for each in (None, self._outer_error, *(each for each, _ in raised))}
         own_ids, failed = set(map(id, own)) - known, {step.name for _, step in raised if step.kind != "result"}
