@@ -9,6 +9,7 @@ from opentelemetry import context, propagate, trace
 from huton._runtime.runs.records import Call, State
 from huton.tasks import CurrentRun, Tasks
 from huton.tasks._calls.retries import requested_retry
+from huton.tasks.hooks import around_replays
 
 __all__ = ["instrument"]
 
@@ -59,7 +60,7 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
         if hasattr(provider, "force_flush"):  # Only the SDK's provider has this method.
             provider.force_flush()
 
-    tasks._connection.hooks.around.append(extract)  # It sets only context variables, which reach a step's own thread.
+    tasks._connection.hooks.around.append(around_replays(extract))
     tasks._connection.hooks.around_send.append(inject)
     tasks._connection.hooks.on_killed.append(record_killed)
     tasks._connection.hooks.before_kill.append(flush)

@@ -82,7 +82,7 @@ RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 JOB_VALUE: Final = re.compile(rb"@{0,2}([0-9a-f]{32})(?:/([0-9]{1,20}))?")
 
 TIMEOUT_NAME: Final = re.compile(r"<timeout [0-9]+ in .+ at ([0-9]+)(?:/(-?[0-9]+\.[0-9]+))?>")
-"""The name of the event that stands for a timeout of asyncio or trio; see ``huton.tasks._workflows.timeouts``."""
+"""The name of the event that versions up to 0.8 store for a timeout of asyncio or trio."""
 
 WARNING_KEY: Final = "warning"
 """The entry of a workflow's replay log that has the run's warning."""
@@ -119,6 +119,7 @@ OPTIONAL_FIELDS: Final = (
     "duration",
     "waiting_for",
     "guarded",
+    "cancels_children",
     "reactions",
     "unsaved",
     "digest",
@@ -400,7 +401,7 @@ class State(_Record):
         job, fence: the current job's id and fencing token; 0 until a worker has started it.
         progress: the fields of a ``Progress``.
         waiting: the kind and the name of the step that the run waits for. Of several, the one that ends first.
-        waiting_for: if that is a timeout of asyncio or trio, the kind and the name of a step within it.
+        waiting_for: if that is a timeout, the kind and the name of a step within it.
         wakes_at: when that wait ends at the latest.
         attempt: the number of the latest try, if it differs from *delivery* because the run has had a new job.
         timers: the kind, the name and the deadline of each wait that has one, in the order of the deadlines.
@@ -419,6 +420,8 @@ class State(_Record):
         exact: the patch of ``return_value``; see ``Exact``.
         guarded: whether the run's codec may refuse hidden fields. Version 0.8.0 stores them, and drops this field when
             it saves a state, so a run that it has enqueued or worked on finishes as it began.
+        cancels_children: whether an expired block cancels the children that it waits for. It is set when a workflow
+            first starts, so a run that version 0.8.0 has begun lacks it.
     """
 
     status: Literal["READY", "RUNNING", "SLEEPING", "WAITING", "SUCCESSFUL", "FAILED", "CANCELLED"]
@@ -458,6 +461,7 @@ class State(_Record):
     gate: list[Any] | None = None
     limit: list[Any] | None = None
     guarded: bool | None = None
+    cancels_children: bool | None = None
     reactions: list[str] | None = None
     unsaved: list[str] | None = None
 

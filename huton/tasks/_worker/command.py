@@ -19,7 +19,6 @@ import trio
 
 import huton
 from huton._util.system.lifeline import end_with_parent
-from huton._util.system.observed_loop import new_event_loop
 from huton._util.system.signals import STOP_SIGNALS
 from huton.tasks._calls.loops import adopt_running_loop, handles_signals
 from huton.tasks._calls.runtimes import BLOCKING, current_runtime, start_thread
@@ -108,7 +107,7 @@ class WorkerCommand:
                 elif self.loop == "trio":
                     trio.run(worker.run_on_trio, _AsyncEvent(stop))
                 else:
-                    stack.enter_context(asyncio.Runner(loop_factory=new_event_loop)).run(_run_on_asyncio(worker, stop))
+                    stack.enter_context(asyncio.Runner()).run(_run_on_asyncio(worker, stop))
             except TaskError:
                 if not (worker.failure and self.owns_process):
                     raise

@@ -21,8 +21,6 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any, Final, cast, get_args
 
-import trio
-
 from huton._runtime.runs.records import Call, Step, StepKind, derive_id, evolve, is_replay_log, is_timeout
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
@@ -157,7 +155,7 @@ class Enqueues:
         for saved in sorted(self._expected.pop(name, ()), key=self._order_of):
             if branches is not None and saved in self._unrepeated[task]:
                 # Until that turn, another branch can repeat the saved call, or cancel this one.
-                await branches.turn(self._order_of(saved), within=blocks, is_step=True)
+                await branches.turn(self._order_of(saved), within=blocks)
             if saved in self._unrepeated[task]:
                 problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
                 advice = "use context.start, or compute the arguments in a step"
@@ -169,7 +167,7 @@ class Enqueues:
         replay_log, before = self._replay_log, self._replay_log.latest
         try:
             yield
-        except (asyncio.CancelledError, trio.Cancelled, Expired):
+        except (asyncio.CancelledError, Expired):
             if not self._attempt.is_over and ("transact", name) not in self._history.records:
                 if task._unique_key is None:
                     number = self._listed.setdefault(name, len(self._listed))

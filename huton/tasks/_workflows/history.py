@@ -17,7 +17,6 @@ from huton.tasks._calls.runtimes import Runtime
 
 WAIT: Final = 0
 STEP: Final = 1
-SUSPENSION: Final = 2
 
 
 class Order(NamedTuple):
@@ -26,7 +25,7 @@ class Order(NamedTuple):
     Attributes:
         revision: for a wait, the revision that saved its outcome. Otherwise that up to which the workflow had read its
             history.
-        phase: ``WAIT``, ``STEP`` or ``SUSPENSION``.
+        phase: ``WAIT`` or ``STEP``.
         position: for a wait, the time of its outcome. For a step, a number that grows within a replay.
     """
 
@@ -70,7 +69,7 @@ class History:
         is_kept: whether later replays in this worker use it too.
         deliveries: the number of events and results.
         enqueued: by the name of the task, the saved calls of ``Task.enqueue``, each with its revision.
-        timeouts: the names of the native timeouts that have expired; see ``huton.tasks._workflows.timeouts``.
+        timeouts: the names of the expired timeouts of asyncio and trio; see ``native_timeouts``.
         expiries: the number of expired timeouts of any kind.
         shortcuts: for steps that a replay has passed, a function that returns a new copy of the result.
     """

@@ -29,8 +29,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-import trio
-
 from huton._runtime.runs.records import WARNING_KEY, StepKind, refusal_name
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt
@@ -145,7 +143,7 @@ class PathCheck:
         before = self._replay_log.latest
         try:
             yield
-        except (asyncio.CancelledError, trio.Cancelled):
+        except asyncio.CancelledError:
             if not self._attempt.is_over and name not in self._abandoned:
                 has_cause = (latest := self._replay_log.latest) is not before and latest and latest.name != name
                 if (kind, name) in self._history.records and not has_cause:
