@@ -7,6 +7,7 @@ from typing import Final, ParamSpec, TypeVar, cast
 
 import trio
 
+from huton._api.bridge.asyncio import is_isolated
 from huton._api.bridge.call_queue import CallQueue
 from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.trio_thread import LoopCall, ThreadWaiter, TrioLoop
@@ -90,4 +91,5 @@ class _Guard:
         return getattr(self._guard, name)
 
     def check_may_wait(self) -> None:
-        pass
+        if is_isolated():  # The worker's event loop, which may be the node's, stands still meanwhile.
+            raise WrongThread("the body of an async workflow cannot wait for a trio node: use aenqueue, or a step")
