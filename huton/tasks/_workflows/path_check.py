@@ -29,8 +29,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-import trio
-
 from huton._runtime.runs.records import WARNING_KEY, StepKind, refusal_name
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt
@@ -59,6 +57,7 @@ class PathCheck:
         warning: what this replay has added to the replay log, if anything.
         has_new_step: whether this replay has saved the result of a step.
         thread: that of a plain workflow.
+        hooks: for a call of ``enqueue`` or ``start``, a function that calls the hooks of ``on_enqueue``.
         digests: those of the arguments of the steps that this replay has reached, by name.
     """
 
@@ -68,6 +67,7 @@ class PathCheck:
         self.warning: str | None = None
         self.has_new_step = False
         self.thread: threading.Thread | None = None
+        self.hooks: Final[dict[str | None, Callable[[], object]]] = {}
         self.digests: Final[dict[str, str | None]] = {}
         self._attempt: Final = attempt
         self._history: Final = history
@@ -131,7 +131,8 @@ class PathCheck:
     def _reactions_to(self, error: Exception) -> list[str]:
         """Return the steps that have begun after the failure that *error* reports, and have not failed themselves."""
         raised, causes = self._attempt.raised, self._attempt.causes(error)
-        first = next((number for number, (_, step) in enumerate(raised) if step in causes), len(raised))
+        repeated = [*causes, *self._attempt.failures]  # A retry also repeats a failure that is not saved.
+        first = next((number for number, (_, step) in enumerate(raised) if step in repeated), len(raised))
         own = [] if causes else [each for it in (error, *leaves(error)) for each in (it, it.__cause__, it.__context__)]
         known = {id(each) for each in (None, self._outer_error, *(each for each, _ in raised))}
         own_ids, failed = set(map(id, own)) - known, {step.name for _, step in raised if step.kind != "result"}
@@ -144,7 +145,7 @@ class PathCheck:
         before = self._replay_log.latest
         try:
             yield
-        except (asyncio.CancelledError, trio.Cancelled):
+        except asyncio.CancelledError:
             if not self._attempt.is_over and name not in self._abandoned:
                 has_cause = (latest := self._replay_log.latest) is not before and latest and latest.name != name
                 if (kind, name) in self._history.records and not has_cause:
@@ -202,6 +203,8 @@ class PathCheck:
     def check(self, new_step: str | None) -> None:
         """Before *new_step* or the workflow's end, ``report`` a saved step that the replay has skipped."""
         if (skipped := self.skipped(new_step)) is not None:
+            if new_step in self.hooks and not self._attempt.is_guarded and self._attempt.new_steps is None:
+                self.hooks[new_step]()  # Version 0.8.0 does not save their error, which may have led to that step.
             action = "return" if new_step is None else f"begin the step {new_step!r}"
             self.report(f"{action} without reaching the saved step {skipped!r}")
 
