@@ -608,6 +608,7 @@ class BaseContext:
             value = Exact.join(await task._send(call, partial(add, runtime)), arguments_to_keep(task, call))
             return await self._save(runtime, "transact", name, lambda _: value)
 
+        self._path.hooks[name] = partial(task._with_headers, call)
         check = partial(self._enqueues.check, task.name, name, branches)
         with self._path.calling("transact", name), self._enqueues.recording(task, call, name):
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
@@ -738,6 +739,7 @@ class BaseContext:
 
         self._begin(name)
         self._path.check_arguments("start", name, task.name, args, kwargs, key=self.key)
+        self._path.hooks[name] = lambda: task._with_headers(task._to_call(args, kwargs))
         self._attempt.has_children = True
         with self._path.calling("start", name):
             step = await self._once(runtime, "start", name, operation)
