@@ -87,7 +87,7 @@ VERSION_SENSITIVE = """
     tests/api/queues/test_slots.py tests/api/bridge/test_aio.py tests/api/bridge/test_processes.py
     tests/api/bridge/test_sync.py tests/api/bridge/test_interrupts.py tests/server/http/test_server.py
     tests/server/test_authentication.py tests/runtime/node/test_tls.py tests/lmdb/test_forks.py tests/lmdb/test_kill.py
-    tests/lmdb/test_storage.py tests/tasks/test_timeouts.py tests/tasks/test_deployments.py
+    tests/lmdb/test_storage.py tests/tasks/test_body_loop.py tests/tasks/test_deployments.py
     tests/core/wire/test_codec.py tests/util/security/test_keys.py tests/util/test_annotations.py
     tests/system/test_pythons.py
     tests/api/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
@@ -664,9 +664,9 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         release=Form("-m 'slow and not long' tests/api/bridge/test_processes.py", 0.4),
     ),
     "timeouts": Check(
-        "Tests the timeouts of workflows on each Python.",
+        "Tests the timeouts and branches of workflows on each Python.",
         PYTEST,
-        release=Form("-m slow tests/tasks/test_timeouts.py", 0.3, PYTHONS[1:]),
+        release=Form("-m slow tests/tasks/test_suspensions.py", 0.3, PYTHONS[1:]),
     ),
     "coverage": Check(
         "Lists the lines that the quick tests do not run, and counts the branches of each package.",

@@ -340,7 +340,7 @@ def client(case, interpreter):
             world.failures += 1
             # Each broken step fails the run at most once. The client may see one failure twice.
             assert world.failures <= 2 * len(names(case.instructions, "broken")), error
-            run.retry()
+            run.retry(force=True)
     info = run.info()
     assert info.warnings or not any(step.name.endswith(" undo") for step in info.steps), "a compensation was skipped"
     while unfinished(tasks) or tasks.node.bucket("tasks").scan("pending/"):

@@ -73,6 +73,15 @@ def declare(tasks, style, flow, **options):
     return tasks.workflow(function, name="flow", **options)
 
 
+async def race(context, name, seconds, call):
+    """Return the result of *call*, or cancel it and return None if the sleep *name* ends first."""
+    task, timer = asyncio.create_task(call), asyncio.create_task(context.sleep(name, seconds))
+    await asyncio.wait([task, timer], return_when=asyncio.FIRST_COMPLETED)
+    (timer if task.done() else task).cancel()
+    await asyncio.wait([task, timer])
+    return None if task.cancelled() else task.result()
+
+
 def start_worker(tasks, **options):
     if memory := current.get():
         memory.start_worker(tasks)

@@ -182,7 +182,7 @@ def test_a_block_expires_where_the_run_had_come_to_although_its_steps_have_chang
             await resolved(context.step("too late", pytest.fail))
         return "refund" if is_paid else "release"
 
-    (run := declare(tasks, style, flow).enqueue()).send("paid", True)
+    (run := declare(tasks, style, flow, strict={*before} <= {*after}).enqueue()).send("paid", True)
     work(tasks, style)
     run.send("packed")
     names[:] = after
@@ -217,7 +217,7 @@ def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
     def poll():
         raise Retry(0.5, use_try=False)
 
-    @tasks.workflow
+    @tasks.workflow(strict=False)
     def flow(context):
         with suppress(TimeoutError), context.timeout("export", 1):
             context.step(f"begin {version}", int)
@@ -232,7 +232,7 @@ def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
 
 
 @simulated
-def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
+def test_a_step_within_hooks_finishes_after_the_deadline(tasks):
     @tasks.around
     def hook(_run):
         yield

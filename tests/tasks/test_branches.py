@@ -10,13 +10,12 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 import pytest
-import trio
 
 from huton._runtime.runs import trees
 from huton.tasks import EventTimeout, StepFailed, TaskFailed
 from huton.tasks._calls.runtimes import BLOCKING, complete
 from tests.tasks import random_workflows
-from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, start_worker_on
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker
 
 
 def fail_once(calls, name, seconds=0):
@@ -119,34 +118,6 @@ def test_a_step_that_loses_a_race_loses_it_in_every_replay_and_runs_once(tasks, 
     assert (winners, len(calls)) == ([True] * 3, 1)
 
 
-@pytest.mark.parametrize("worker", ["threads", "trio"])
-@pytest.mark.parametrize(("seconds", "is_asked"), [(1, True), (100, False)])
-@in_memory_and_simulated
-def test_a_busy_branch_delays_the_suspension_for_a_while(tasks, worker, seconds, is_asked, caplog, monkeypatch):
-    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 1.5)
-    library, asked = trio if worker == "trio" else asyncio, []
-
-    @tasks.workflow
-    async def flow(context):
-        async def ask():
-            await library.sleep(seconds)
-            await context.step("ask", asked.append, None)
-
-        if library is asyncio:
-            await asyncio.gather(ask(), context.event("answer"))
-        else:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(ask)
-                await context.event("answer")
-
-    start_worker_on(tasks, worker)
-    run = flow.enqueue()
-    time.sleep(2)
-
-    assert (run.info().status, bool(asked)) == ("waiting", is_asked)
-    assert ("interrupts a branch that is busy" in caplog.text) != is_asked
-
-
 @pytest.mark.slow
 @simulated
 def test_a_workflow_sleeps_until_a_time_even_if_that_has_passed(tasks):
@@ -190,7 +161,7 @@ def test_retry_repeats_a_saved_failure_but_not_the_cleanup(tasks):
     with pytest.raises(TaskFailed):
         run.result()
 
-    assert (run.retry(), run.result(), calls) == (True, None, {"upload": 2, "cleanup": 2})
+    assert (run.retry(force=True), run.result(), calls) == (True, None, {"upload": 2, "cleanup": 2})
 
 
 @in_memory_and_simulated
@@ -277,7 +248,7 @@ def test_enqueue_leaves_a_workflow_its_tries(tasks):
 
 @in_memory_and_simulated
 def test_a_step_with_a_new_name_in_each_try_is_no_progress(tasks):
-    run = tasks.workflow(lambda context: context.step(str(time.time()), int) / 0, backoff=0).enqueue()
+    run = tasks.workflow(lambda context: context.step(str(time.time()), int) / 0, backoff=0, strict=False).enqueue()
     start_worker(tasks)
 
     with pytest.raises(TaskFailed):
@@ -303,7 +274,7 @@ def test_retry_repeats_a_compensated_step_only_if_the_workflow_has_raised_its_fa
     run = flow.enqueue()
     tasks.work(burst=True)
     fixes.append(None)
-    assert run.retry()
+    assert run.retry(force=ending == "raises")
     tasks.work(burst=True)
 
     assert (run.result(0), calls["charge"]) == (None, charges)
@@ -416,89 +387,6 @@ def test_a_random_workflow_agrees_with_the_model(seed):
 @pytest.mark.parametrize("seed", [pytest.param(7, marks=pytest.mark.long), 14])
 def test_a_random_workflow_survives_a_fault_at_each_commit(seed, fault):
     assert random_workflows.check_seed(seed, faults=[fault]) > 10
-
-
-@pytest.mark.parametrize("worker", ["threads", "trio"])
-@pytest.mark.parametrize("winner", ["sleep", "event"])
-@in_memory_and_simulated
-def test_a_long_native_sleep_wakes_the_run_when_it_is_due(tasks, worker, winner, monkeypatch):
-    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
-    library, ended = trio if worker == "trio" else asyncio, []
-
-    @tasks.workflow(strict=True)
-    async def flow(context):
-        choices, winners = {"sleep": partial(library.sleep, 5), "event": partial(context.event, "answer")}, []
-        if library is asyncio:
-            branches = {asyncio.ensure_future(function()): name for name, function in choices.items()}
-            done, (loser,) = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
-            loser.cancel()
-            winners = [branches[each] for each in done]
-        else:
-
-            async def race(name):
-                await choices[name]()
-                winners.append(name)
-                nursery.cancel_scope.cancel()
-
-            async with trio.open_nursery() as nursery:
-                for name in choices:
-                    nursery.start_soon(race, name)
-        await context.step(winners[0], lambda: ended.append(time.monotonic()))
-        await context.sleep("replay", 1)
-        return winners[0]
-
-    start_worker_on(tasks, worker)
-    run, began = flow.enqueue(), time.monotonic()
-    time.sleep(2 if winner == "event" else 7)
-    run.send("answer")
-
-    assert run.result(5) == winner
-    assert [each - began >= 5 for each in ended] == [winner == "sleep"]
-
-
-@in_memory_and_simulated
-def test_a_branch_that_sleeps_in_a_loop_stops_waking_the_run(tasks, monkeypatch):
-    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
-    replays = []
-
-    @tasks.workflow
-    async def flow(context):
-        async def beat():
-            while True:
-                await asyncio.sleep(0.9)
-
-        replays.append(heartbeat := asyncio.create_task(beat()))
-        try:
-            return await context.event("answer")
-        finally:
-            heartbeat.cancel()
-
-    start_worker(tasks)
-    run = flow.enqueue()
-    time.sleep(8)
-    run.send("answer", 7)
-
-    assert (run.result(1), len(replays)) == (7, 5)
-
-
-@in_memory_and_simulated
-def test_a_native_sleep_does_not_inherit_the_timer_of_an_earlier_one(tasks, monkeypatch):
-    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
-
-    @tasks.workflow
-    async def flow(context):
-        for name in "ab":
-            branches = [asyncio.ensure_future(each) for each in (context.event(name), asyncio.sleep(5))]
-            for each in (await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED))[1]:
-                each.cancel()
-
-    start_worker(tasks)
-    run, began = flow.enqueue(), time.monotonic()
-    time.sleep(3)
-    run.send("a")
-    run.result(10)
-
-    assert time.monotonic() - began >= 8
 
 
 @pytest.mark.slow

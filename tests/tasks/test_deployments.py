@@ -3,171 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import field, make_dataclass
 from functools import partial, wraps
-from itertools import count, product
+from itertools import count
 
 import pytest
-import trio
 
-from huton.tasks import Retry, TaskFailed, Tasks
+from huton.tasks import Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently
-from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, work
-from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait, with_wait_for
+from tests.tasks.simulated import in_memory_and_simulated, simulated, work
 
 slow = pytest.mark.slow
-
-
-def shop(limit, effects, *, audits=False):
-    tasks = Tasks("unused")
-
-    @tasks.workflow(tries=1)
-    async def order(context):
-        if audits:
-            await context.step("audit", effects.append, "audit")
-        action = "ship" if await limit(1, lambda: context.event("paid")) else "release"
-        await context.step(action, effects.append, action)
-        await context.event("archived")
-
-    return tasks
-
-
-def expired_order(tasks):
-    run = tasks.registered["order"].enqueue()
-    work(tasks, "asyncio", 1.2)
-    run.send("paid", True)
-    run.send("archived")
-    return run
-
-
-async def without_timeout(_seconds, wait):
-    return await wait()
-
-
-async def without_cancelling(seconds, wait):
-    return (await asyncio.wait([asyncio.ensure_future(wait())], timeout=seconds))[0]
-
-
-@in_memory_and_simulated
-def test_an_expiry_survives_another_function_and_an_added_step(_tasks):
-    run = expired_order(shop(with_timeout, effects := []))
-    work(shop(with_wait_for, effects, audits=True), "asyncio")
-
-    assert (run.result(0), effects) == (None, ["release", "audit"])
-
-
-@pytest.mark.parametrize(
-    ("limit", "reason"),
-    [
-        (with_wait, "the wait 'paid' was interrupted by <timeout 1 in _wait at 0>"),
-        (without_cancelling, "<timeout 1 in _wait at 0> has expired"),
-    ],
-)
-@in_memory_and_simulated
-def test_a_run_stops_without_its_expired_timeout_and_a_rollback_resumes_it(_tasks, limit, reason):
-    run = expired_order(old := shop(limit, effects := []))
-    work(shop(without_timeout, effects), "asyncio", 1.2)
-
-    [error] = run.info().errors
-    assert f"ReplayMismatch: {reason}" in error
-    work(old, "asyncio", 1.2)
-    assert (run.result(0), effects) == (None, ["release"])
-
-
-@pytest.mark.parametrize("style", ["asyncio", "trio"])
-@in_memory_and_simulated
-def test_a_timeout_in_a_generator_is_refused_once_it_is_due(tasks, style, caplog):
-    @tasks.workflow
-    async def flow(context):
-        async def answers():
-            yield await (with_fail_after if style == "trio" else with_wait_for)(1, lambda: context.event("answer"))
-
-        return [each async for each in answers()]
-
-    answered, unanswered = flow.enqueue(), flow.enqueue()
-    work(tasks, style)
-    assert "cannot follow at the wait 'answer'" in caplog.text
-    answered.send("answer", 1)
-    work(tasks, style, 1.2)
-
-    assert answered.result(0) == [1]
-    with pytest.raises(TaskFailed, match=r"InvalidRequest: .*'answer'.*context\.timeout"):
-        unanswered.result(0)
-
-
-@in_memory_and_simulated
-def test_a_timer_is_refused_only_if_it_moves_the_workflow(tasks):
-    @tasks.workflow
-    async def flow(context, cancels):
-        asyncio.get_running_loop().call_later(1, asyncio.current_task().cancel if cancels else int)
-        await context.sleep("pause", 2)
-
-    start_worker(tasks)
-    harmless, cancelling = flow.enqueue(False), flow.enqueue(True)
-
-    assert harmless.result(5) is None
-    with pytest.raises(TaskFailed, match=r"context\.timeout"):
-        cancelling.result(0)
-
-
-@pytest.mark.parametrize("style", ["awork", "trio"])
-@in_memory_and_simulated
-def test_a_native_timeout_around_a_polling_step_is_refused_once_it_is_due(tasks, style):
-    def poll():
-        raise Retry(0.5, use_try=False)
-
-    @tasks.workflow
-    async def flow(context):
-        await (with_fail_after if style == "trio" else with_timeout)(1.5, lambda: context.step("poll", poll))
-
-    run = flow.enqueue()
-    work(tasks, style, 0.6)
-    assert run.info().status == "ready"
-    work(tasks, style, 1)
-
-    with pytest.raises(TaskFailed, match=r"InvalidRequest: .*'poll'.*context\.timeout"):
-        run.result(0)
-
-
-def nested_gather(depth=15):
-    async def inner():
-        await (nested_gather(depth - 1) if depth else asyncio.sleep(0))
-
-    return asyncio.gather(inner())
-
-
-BUSY = {
-    "executor": lambda: asyncio.get_running_loop().run_in_executor(None, time.sleep, 0.3),
-    "future": lambda: asyncio.wrap_future(ThreadPoolExecutor().submit(time.sleep, 0.3)),
-    "gather": nested_gather,
-}
-
-
-@slow
-@pytest.mark.parametrize("style", ["asyncio", "awork"])
-@simulated
-def test_a_busy_branch_reaches_its_step(tasks, style):
-    sent = []
-
-    @tasks.workflow(tries=1)
-    async def flow(context, kind, is_main):
-        async def send():
-            await BUSY[kind]()
-            await context.step("send", sent.append, (kind, is_main))
-
-        withdrawn = asyncio.ensure_future(context.event("withdrawn"))
-        await (send() if is_main else asyncio.gather(send(), withdrawn))
-
-    flow.enqueue_many(cases := [(kind, is_main) for kind in BUSY for is_main in (False, True)])
-    work(tasks, style)
-
-    assert sorted(sent) == cases
 
 
 @in_memory_and_simulated
@@ -177,8 +27,8 @@ def test_a_wait_that_a_bug_has_cancelled_continues_after_the_fix(tasks):
     @tasks.workflow(tries=1)
     async def flow(context):
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(context.event, "answer")
+            async with asyncio.TaskGroup() as group:
+                group.create_task(context.event("answer"))
                 await context.step("ask", int)
                 fixes.index(None)
         finally:
@@ -187,7 +37,7 @@ def test_a_wait_that_a_bug_has_cancelled_continues_after_the_fix(tasks):
     run = flow.enqueue()
     work(tasks, "trio")
     fixes.append(None)
-    assert run.retry()
+    assert run.retry(force=True)
     run.send("answer")
     work(tasks, "trio")
 
@@ -228,7 +78,7 @@ def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
     mails, greetings = [], ["welcome"]
     mail = tasks.task(lambda subject: mails.append(subject), name="mail")
 
-    @tasks.workflow
+    @tasks.workflow(strict=False)
     def flow(context):
         for subject in greetings:
             mail.enqueue(subject)
@@ -245,18 +95,16 @@ def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
     assert (run.result(0), mails) == (None, ["welcome", "invoice"])
 
 
-@pytest.mark.parametrize(
-    ("style", "limit"),
-    [*product(["asyncio", "awork"], [with_wait_for, with_wait]), ("awork", with_timeout), ("trio", with_fail_after)],
-)
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
 @in_memory_and_simulated
-def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
+def test_reordered_branches_keep_their_deadlines(tasks, style):
     limits, expired = [("payment", 1), ("review", 100)], []
 
     @tasks.workflow
     async def flow(context):
         async def branch(name, seconds):
-            await limit(seconds, partial(context.event, name))
+            with suppress(TimeoutError), context.timeout(name, seconds):
+                await context.event(name)
             await context.step(f"expire {name}", expired.append, name)
 
         await concurrently(*[partial(branch, *each) for each in limits])

@@ -124,7 +124,7 @@ def test_a_late_replay_detects_a_mistake_with_a_saved_step(tasks, monkeypatch, m
     monkeypatch.setattr(history, "KEPT_RECORDS_MIN", 0)
     replays = []
 
-    @tasks.workflow(tries=1)
+    @tasks.workflow(tries=1, strict=False)
     def flow(context):
         replays.append(None)
         mistake(context) if len(replays) == 3 else context.step("a", int)

@@ -81,7 +81,7 @@ def test_a_worker_whose_hook_fails_at_the_start_takes_no_job(tasks):
 @pytest.mark.parametrize("worker", WORKERS)
 @pytest.mark.parametrize("is_async", [False, True])
 @simulated
-def test_a_hook_surrounds_each_try_and_sees_no_failure_in_a_wait(tasks, worker, is_async):
+def test_a_hook_surrounds_each_try_of_a_task(tasks, worker, is_async):
     events, attempt = [], ContextVar("attempt")
 
     @tasks.around
@@ -99,19 +99,17 @@ def test_a_hook_surrounds_each_try_and_sees_no_failure_in_a_wait(tasks, worker, 
         events.append("async")
         yield
 
-    def plain(context):
-        context.sleep("nap", 0.1)
+    def plain():
         return 1 // (attempt.get() - 1)
 
-    async def flow(context):
-        await context.sleep("nap", 0.1)
-        return 1 // (attempt.get() - 1)
+    async def awaited():
+        return plain()
 
     start_worker_on(tasks, worker)
 
-    assert tasks.workflow(flow if is_async else plain, backoff=0).enqueue().result() == 1
-    assert [each for each in events if each != "async"] == ["ok", "ZeroDivisionError", "ok"]
-    assert events.count("async") == 3 * is_async
+    assert tasks.task(awaited if is_async else plain, backoff=0).enqueue().result() == 1
+    assert [each for each in events if each != "async"] == ["ZeroDivisionError", "ok"]
+    assert events.count("async") == 2 * is_async
 
 
 @pytest.mark.parametrize("waits", [False, True])

@@ -9,9 +9,8 @@ from contextlib import suppress
 import pytest
 
 from huton.tasks import EventTimeout, TaskFailed
-from tests.tasks import timeout_styles
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, simulated, work
+from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, race, simulated, work
 
 pytestmark = pytest.mark.slow
 
@@ -37,13 +36,11 @@ def test_each_replay_reads_the_event_in_the_same_wait(tasks, style):
     assert (run.result(0), seen) == (None, [("receipt", 2)] * 2)
 
 
-@pytest.mark.parametrize("limit", ["with_timeout", "with_wait_for", "with_wait", "with_fail_after"])
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
 @in_memory_and_simulated
-def test_a_native_timeout_leaves_the_event_for_another_wait(tasks, limit):
-    style = "trio" if limit == "with_fail_after" else "asyncio"
-
+def test_a_lost_race_leaves_the_event_for_another_wait(tasks, style):
     async def flow(context):
-        early = await getattr(timeout_styles, limit)(1, lambda: context.event("paid"))
+        early = await race(context, "limit", 1, context.event("paid"))
         return [early, await context.event("paid")]
 
     run = declare(tasks, style, flow, strict=True).enqueue()

@@ -12,7 +12,6 @@ from functools import partial
 from itertools import count
 
 import pytest
-import trio
 
 import huton
 from huton.tasks import EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks
@@ -20,7 +19,7 @@ from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._workflows import history, steps
 from tests.tasks.in_memory import current, open_memory
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import declare, every_style, in_memory, simulated, start_worker, work
+from tests.tasks.simulated import declare, every_style, in_memory, race, simulated, start_worker, work
 
 pytestmark = pytest.mark.slow
 
@@ -278,7 +277,7 @@ def test_a_step_that_ends_after_a_cancellation_is_saved_and_none_follows(tasks, 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
 @pytest.mark.parametrize("is_async", [False, True])
 @in_memory
-def test_a_timeout_stops_an_async_step_and_outlasts_a_plain_one(tasks, style, is_async):
+def test_a_lost_race_stops_an_async_step_and_outlasts_a_plain_one(tasks, style, is_async):
     effects = []
 
     async def upload():
@@ -290,13 +289,7 @@ def test_a_timeout_stops_an_async_step_and_outlasts_a_plain_one(tasks, style, is
         effects.append("uploaded")
 
     async def flow(context):
-        step = partial(context.step, "upload", upload if is_async else upload_plainly)
-        if style == "trio":
-            with trio.move_on_after(1):
-                effects.append(await step())
-        else:
-            with suppress(TimeoutError):
-                effects.append(await asyncio.wait_for(step(), 1))
+        await race(context, "limit", 1, context.step("upload", upload if is_async else upload_plainly))
         await context.step("outlast", time.sleep, 2)
         await context.sleep("pause", 0)
 

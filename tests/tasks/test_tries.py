@@ -14,7 +14,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from contextvars import Context, ContextVar
-from importlib import import_module
 
 import pytest
 import trio
@@ -120,7 +119,7 @@ def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, 
     start_in_region(tasks, worker)
 
     assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow", "north"]
-    assert tries == [1], "a hook that takes a lock must not be entered again"
+    assert tries == [1] * 3, "the hook is entered before the body, and for each step"
 
 
 @pytest.mark.parametrize("worker", WORKERS)
@@ -140,7 +139,7 @@ def test_a_workflow_continues_within_its_hooks_after_a_step_has_timed_out(tasks,
         time.sleep(seconds)
         return name
 
-    @tasks.workflow(tries=1)
+    @tasks.workflow(tries=1, strict=False)
     def flow(context):
         context.step("first", act, "first")
         with ThreadPoolExecutor() as executor:
@@ -156,15 +155,12 @@ def test_a_workflow_continues_within_its_hooks_after_a_step_has_timed_out(tasks,
 
     assert flow.enqueue().result(5 if expected == "late" else 3.5) == expected
     time.sleep(4)
-    assert sorted(calls) == [
-        ("beside", None),
-        *[(name, "acme") for name in sorted({"first", "late", expected, "last"})],
-    ]
-    assert ended == [1, 1]
+    assert sorted(calls) == [(name, "acme") for name in sorted({"beside", "first", "late", expected, "last"})]
+    assert ended == [1] * 5, "the hook of a call whose result is lost gets an error"
 
 
 @pytest.mark.parametrize("worker", WORKERS)
-@pytest.mark.parametrize("holder", ["hook", "impatient hook", "workflow"])
+@pytest.mark.parametrize("holder", ["hook", "workflow"])
 @simulated
 def test_a_workflow_handles_the_timeout_of_a_step_that_keeps_a_lock(tasks, worker, holder):
     lock, local, calls = threading.RLock(), threading.local(), []
@@ -172,16 +168,12 @@ def test_a_workflow_handles_the_timeout_of_a_step_that_keeps_a_lock(tasks, worke
     @tasks.around
     def serialize(_run):
         local.schema = "acme"
-        if holder == "impatient hook":
-            if not lock.acquire(blocking=False):
-                raise BlockingIOError
-            lock.release()
         with nullcontext() if holder == "workflow" else lock:
             yield
 
     @tasks.workflow(tries=1)
     def flow(context):
-        with lock:
+        with lock if holder == "workflow" else nullcontext():
             try:
                 return context.using(timeout=1).step("slow", lambda: calls.append(local.schema) or time.sleep(13))
             except StepFailed:
@@ -190,40 +182,6 @@ def test_a_workflow_handles_the_timeout_of_a_step_that_keeps_a_lock(tasks, worke
     start_worker_on(tasks, worker)
 
     assert (flow.enqueue().result(15), calls) == ("acme", ["acme"])
-
-
-@pytest.mark.parametrize("blocking", [True, False])
-@simulated
-def test_the_time_limit_of_a_try_ends_its_wait_for_such_a_lock(tasks, blocking):
-    lock = threading.Lock()
-
-    @tasks.around
-    def serialize(_run):
-        if not lock.acquire(blocking):
-            raise BlockingIOError
-        yield
-
-    flow = tasks.workflow(lambda context: context.using(timeout=1).step("slow", time.sleep, 99), tries=1, timeout=5)
-    start_worker(tasks)
-
-    with pytest.raises(TaskFailed, match="hold a lock"):
-        flow.enqueue().result(6)
-
-
-@simulated
-def test_tracing_causes_no_replay_after_a_step_has_timed_out(tasks):
-    pytest.importorskip("opentelemetry.trace")
-    import_module("huton.contrib.opentelemetry").instrument(tasks)
-    lock = threading.Lock()
-
-    @tasks.workflow(tries=1)
-    def flow(context):
-        with lock, pytest.raises(StepFailed):
-            context.using(timeout=1).step("slow", time.sleep, 99)
-
-    start_worker(tasks)
-
-    flow.enqueue().result(2)
 
 
 @simulated
@@ -240,18 +198,6 @@ def test_steps_that_time_out_do_not_extend_the_time_limit_of_their_try(tasks):
 
     with pytest.raises(TaskFailed, match=r"time limit of 2\.5 s"):
         flow.enqueue().result(3)
-
-
-@simulated
-def test_workflows_with_hooks_reuse_their_thread_until_the_worker_stops(tasks):
-    threads = set()
-    tasks.around(lambda _run: (yield))
-    tasks.workflow(lambda _context: threads.add(threading.current_thread())).enqueue_many([()] * 3)
-
-    tasks.work(burst=True)
-    time.sleep(0.1)
-
-    assert [thread.is_alive() for thread in threads] == [False]
 
 
 @pytest.mark.real_time  # A simulated event loop has its own executor.
@@ -393,7 +339,7 @@ def test_the_end_of_a_process_frees_its_run_and_awaits_the_hooks(pool, tmp_path,
 
 
 TRACED_JOBS = """
-import os, pathlib, threading, time
+import os, pathlib, time
 from opentelemetry.sdk.trace import TracerProvider, export
 from huton.contrib.opentelemetry import instrument
 from huton.tasks import Tasks
@@ -414,7 +360,7 @@ tasks.around(lambda run: (yield))
 
 def hang_once():
     time.sleep(10 * DEADLINE_S if tasks.current().attempt == 1 else 0)
-    return threading.current_thread() is threading.main_thread()
+    return tasks.current().attempt
 
 hang = tasks.task(hang_once, name="hang", tries=1, timeout=0.1)
 crash = tasks.task(lambda: os._exit(1), name="crash", tries=1)
@@ -436,7 +382,7 @@ def test_a_killed_child_leaves_a_span_and_its_hung_step_is_called_again(tmp_path
     with jobs["tasks"].node, closing(Command("huton", "worker", "jobs:tasks", "--pool", "processes")) as command:
         runs, worker = [jobs[name].enqueue() for name in ("hang", "crash", "flow")], command.start()
         jobs["provider"].shutdown()
-        assert runs[-1].result(DEADLINE_S), "a child runs its plain functions in its main thread"
+        assert runs[-1].result(DEADLINE_S) == 2
         worker.terminate()
         worker.wait(DEADLINE_S)
 
@@ -444,37 +390,3 @@ def test_a_killed_child_leaves_a_span_and_its_hung_step_is_called_again(tmp_path
         tuple(line.removeprefix("process ").split(": ")[:2]) for line in (tmp_path / "spans").read_text().splitlines()
     }
     assert spans == {("hang", "TaskTimeout"), ("crash", "WorkerLost"), ("flow", "StepFailed"), ("flow", "None")}
-
-
-LOCKING_JOBS = """
-import pathlib, threading, time
-from huton.tasks import StepFailed, Tasks
-from tests.support.waiting import DEADLINE_S
-
-tasks, lock = Tasks(pathlib.Path(__file__).parent / "data", request_timeout=DEADLINE_S), threading.Lock()
-
-@tasks.around
-def serialize(run):
-    with lock:
-        yield
-
-@tasks.workflow(tries=1, lease=DEADLINE_S)
-def flow(context):
-    calls = context.step("count", tasks.node.bucket("b").increment, "calls")
-    try:
-        context.using(timeout=0.1).step("hang", time.sleep, 10 * DEADLINE_S)
-    except StepFailed:
-        return context.step("fallback", lambda: [calls, tasks.current().attempt])
-"""
-
-
-@pytest.mark.long
-@pytest.mark.real_time
-def test_another_child_continues_the_try_if_a_hung_step_keeps_a_lock(tmp_path, monkeypatch):
-    (tmp_path / "jobs.py").write_text(LOCKING_JOBS)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
-    jobs = runpy.run_path(str(tmp_path / "jobs.py"), run_name="jobs")
-
-    with jobs["tasks"].node, closing(Command("huton", "worker", "jobs:tasks", "--pool", "processes")) as command:
-        command.start()
-        assert jobs["flow"].enqueue().result(DEADLINE_S) == [1, 1]

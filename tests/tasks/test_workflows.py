@@ -226,7 +226,7 @@ def test_new_code_keeps_the_steps_whose_names_remain(tasks):
 
     run, new = tasks.workflow(version("removed", "kept")).enqueue(), Tasks("unused")
     tasks.work(burst=True)
-    new.workflow(version("added", "kept"))
+    new.workflow(version("added", "kept"), strict=False)
     run.send("go")
     new.work(burst=True)
 

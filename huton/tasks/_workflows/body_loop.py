@@ -56,6 +56,7 @@ UNORDERED: Final = (
 
 MISUSES: Final = {
     "must be called from async context": TRIO_CALL,
+    "'RunContext' object has no attribute": TRIO_CALL,
     "bound to a different event loop": OTHER_LOOP,
     "cannot be called from a running event loop": OTHER_LOOP,
     "in the same thread as an async event loop": OTHER_LOOP,
@@ -147,7 +148,7 @@ class BodyLoop(IsolatedLoop):
         for each in () if error is None else leaves(error):
             if isinstance(each, huton.WrongThread):
                 self.stop_run(OTHER_LOOP)
-            for message, activity in MISUSES.items() if type(each) is RuntimeError else ():
+            for message, activity in MISUSES.items() if type(each) in (RuntimeError, AttributeError) else ():
                 if message in str(each):
                     self.stop_run(activity)
 

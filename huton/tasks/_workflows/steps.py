@@ -64,7 +64,7 @@ from huton.tasks._workflows.body_loop import OTHER_LOOP
 from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
-from huton.tasks._workflows.native_timeouts import native_timeouts
+from huton.tasks._workflows.native_timeouts import NativeTimeouts
 from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks._workflows.path_check import PathCheck
 from huton.tasks.errors import (
@@ -131,7 +131,7 @@ class BaseContext:
         self._operations: Final[list[None]] = []
         self._branches: Branches | None = None
         self._hooks: StepHooks | None = None
-        self._natives: Final = native_timeouts(history, self._replay_log, self._timers)
+        self._natives: Final = NativeTimeouts(history, self._replay_log, self._timers)
         self._cancels_children: Final = bool(state.cancels_children)
         attempt.deliveries = history.deliveries
         attempt.replay_log = self._replay_log
@@ -630,7 +630,8 @@ class BaseContext:
         recorded, blocks = RecordedOutcome(self._attempt, self._replay_log, method, name, number), enclosing.get()
         if method == "event":
             self._event_waits[name] = recorded
-        if natives := self._natives.get(recorded.key):
+        if self._natives:
+            natives = self._natives.around(recorded.key, self._history.first(waits)[0], sum(it.is_new for it in blocks))
             native = self._blocks.take_over(natives, blocks)
             if native and method != "sleep" and (deadline := max(filter(None, waits.values()), default=None)):
                 waits = {**waits, ("event", native): deadline}

@@ -1,0 +1,270 @@
+"""The body of an async workflow sees only its outcomes, in a fixed order. Anything else stops the run."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial, wraps
+
+import pytest
+import trio
+
+import huton.aio
+from huton.tasks import StepFailed, Tasks
+from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
+from huton.tasks._replay import Replayer
+from huton.tasks._workflows import body_loop
+from tests.support.waiting import wait_until
+from tests.tasks.simulated import declare, in_memory, simulated, work
+
+async_styles = pytest.mark.parametrize("style", ["asyncio", "awork", "trio"])
+
+
+async def within(block):
+    async with block:
+        await asyncio.sleep(0)
+
+
+async def finished_thread():
+    (future := Future()).set_result(None)
+    await asyncio.wrap_future(future)
+
+
+async def poll():
+    while True:  # the mistake under test
+        await asyncio.sleep(0)
+
+
+async def unordered():
+    for each in asyncio.as_completed([asyncio.sleep(0), asyncio.sleep(0)]):
+        await each
+
+
+async def swallow_everything():
+    while True:
+        with suppress(BaseException):
+            await asyncio.sleep(1)
+
+
+MISTAKES = {
+    "sleep": (lambda: asyncio.sleep(1), "context.sleep"),
+    "timeout": (lambda: within(asyncio.timeout(9)), "context.timeout"),
+    "wait_for": (lambda: asyncio.wait_for(asyncio.Future(), 9), "context.timeout"),
+    "thread": (lambda: asyncio.to_thread(int), "runs it in a thread"),
+    "wrapped thread": (finished_thread, "runs it in a thread"),
+    "socket": (lambda: asyncio.open_connection("127.0.0.1", 0), "loop.create_connection"),
+    "nursery": (lambda: within(trio.open_nursery()), "context.gather"),
+    "trio sleep": (partial(trio.sleep, 1), "context.sleep"),
+    "trio yield": (trio.lowlevel.cancel_shielded_checkpoint, "calls trio"),
+    "future": (lambda: asyncio.Event().wait(), "none of its branches"),
+    "polling": (poll, "asyncio.wait"),
+    "as_completed": (unordered, "asyncio.create_task"),
+    "endless handler": (swallow_everything, "context.sleep"),
+}
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@pytest.mark.parametrize("mistake", MISTAKES)
+@in_memory
+def test_a_native_call_stops_the_run_until_the_code_is_corrected(tasks, style, mistake, monkeypatch):
+    monkeypatch.setattr(body_loop, "CALLBACKS_MAX", 100)
+    (call, remedy), effects, is_corrected = MISTAKES[mistake], [], False
+
+    async def flow(context):
+        await context.step("charge", effects.append, "charge")
+        try:
+            await (asyncio.sleep(0) if is_corrected else call())
+        except Exception:
+            await context.step("refund", effects.append, "refund")
+        await context.step("ship", effects.append, "ship")
+
+    run = declare(tasks, style, flow, tries=1, strict=False).enqueue()
+    work(tasks, style)
+
+    assert (run.info().status, effects) == ("ready", ["charge"])
+    assert remedy in run.info().errors[-1].rpartition("ReplayMismatch")[2]
+    assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == "broken"
+    is_corrected = True
+    work(tasks, style, 2)
+    assert (run.result(0), effects) == (None, ["charge", "ship"])
+
+
+@in_memory
+def test_the_stored_error_shows_the_line_to_correct(tasks):
+    @tasks.workflow
+    async def flow(context):
+        await context.gather(context.event("paid"), asyncio.sleep(7))
+
+    @tasks.workflow
+    async def direct(_context):
+        await asyncio.sleep(8)
+
+    runs = [flow.enqueue(), direct.enqueue()]
+    work(tasks, "asyncio")
+
+    assert [run.info().status for run in runs] == ["ready", "ready"]
+    assert "await asyncio.sleep(8)" in runs[1].info().errors[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ["set", "send"])
+@simulated
+def test_a_call_of_huton_is_refused_before_it_is_sent(tasks, call):
+    @tasks.workflow
+    async def flow(_context):
+        await (huton.aio.Node.from_sync(tasks.node).bucket("b").set("a", b"") if call == "set" else run.asend("a"))
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", 0.5)
+
+    assert "awaits a call of huton outside a step" in run.info().errors[-1]
+    assert (tasks.node.bucket("b").get("a"), run.info().steps) == (None, [])
+
+
+@async_styles
+@in_memory
+def test_a_step_cannot_wake_a_branch_behind_the_back_of_the_history(tasks, style):
+    async def flow(context):
+        async def signal():
+            ready.set()
+
+        ready = asyncio.Event()
+        await context.gather(ready.wait(), context.step("signal", signal))
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert "share no lock, queue or future with steps" in run.info().errors[-1]
+
+
+@pytest.mark.parametrize("runs_it", [False, True])
+@in_memory
+def test_a_plain_decorator_may_return_the_coroutine_but_not_run_it(tasks, runs_it):
+    async def flow(context):
+        return await context.step("a", int, "7")
+
+    def wrapper(context):
+        coroutine = flow(context)
+        try:
+            return asyncio.run(coroutine) if runs_it else coroutine
+        except RuntimeError:
+            coroutine.close()
+            raise
+
+    run = tasks.workflow(wraps(flow)(wrapper)).enqueue()
+    work(tasks, "asyncio")
+
+    assert "remove any decorator" in run.info().errors[-1] if runs_it else run.result(0) == 7
+
+
+@async_styles
+@pytest.mark.parametrize("collector", ["wait", "futures", "as_completed", "bare steps"])
+@in_memory
+def test_branches_are_collected_in_the_same_order_by_every_replay(tasks, style, collector):
+    orders, ballast = set(), []
+
+    async def flow(context):
+        ballast.append([asyncio.Future() for _ in range(len(ballast) * 3)])  # This shifts the addresses.
+        steps = [context.step(name, str.upper, name) for name in "abcdefgh"]
+        branches = steps if collector == "bare steps" else list(map(asyncio.create_task, steps))
+        if collector in ("wait", "futures"):
+            done, _ = await asyncio.wait(map(asyncio.shield, branches) if collector == "futures" else branches)
+            orders.add("".join(each.result() for each in done))
+        else:
+            orders.add("".join([await each for each in asyncio.as_completed(branches)]))
+        for name in "xyz":
+            await context.sleep(name, 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (run.result(0), len(ballast), len(orders)) == (None, 4, 1)
+
+
+@async_styles
+@in_memory
+def test_gather_returns_in_order_and_cancels_the_rest_after_an_error(tasks, style):
+    async def wait(seconds):
+        await current_runtime().sleep(seconds)
+        return [seconds, current_runtime() is ASYNCIO]
+
+    async def flow(context):
+        async def patient():
+            try:
+                await context.event("never")
+            finally:
+                seen.append(await context.step("clean up", str, "cleaned"))
+
+        seen = await context.gather(context.step("a", wait, 2), context.step("b", wait, 1))
+        try:
+            await context.gather(patient(), context.step("fail", int, "x"))
+        except StepFailed as error:
+            seen.append(error.error_type)
+        await context.sleep("replay", 0)
+        return [*seen, await context.gather()]
+
+    run, on_asyncio = declare(tasks, style, flow).enqueue(), style != "trio"
+    work(tasks, style)
+
+    assert run.result(0) == [[2, on_asyncio], [1, on_asyncio], "cleaned", "builtins.ValueError", []]
+
+
+@async_styles
+@in_memory
+def test_progress_and_a_keyed_enqueue_work_in_the_body(tasks, style):
+    mails = []
+    mail = tasks.task(lambda: mails.append(None), name="mail")
+
+    async def flow(context):
+        await context.gather(mail.using(key="once").aenqueue(), tasks.aprogress(1), context.step("a", time.sleep, 1))
+        await context.sleep("replay", 0)
+        await tasks.aprogress(2)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (run.result(0), run.info().progress.done, len(mails)) == (None, 2, 1)
+
+
+@in_memory
+def test_an_abandoned_generator_may_clean_up_with_a_step(tasks):
+    @tasks.workflow
+    async def flow(context):
+        async def pages():
+            try:
+                yield 1
+            finally:
+                await context.step("close", int)
+
+        async for _ in pages():
+            break
+        await context.event("go")
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert [step.name for step in run.info().steps] == ["close"]
+
+
+@pytest.mark.real_time
+@pytest.mark.usefixtures("steady_clock")
+@pytest.mark.parametrize("ending", ["returns", "waits", "is refused", "times out"])
+def test_the_thread_of_a_body_ends_with_its_replay(tmp_path, ending):
+    threads = []
+    with huton.sync.open(tmp_path, shared=False) as node:
+        tasks = Tasks(node)
+
+        @tasks.workflow(tries=1, timeout=0.2 if ending == "times out" else None)
+        async def flow(context):
+            threads.append(threading.current_thread())
+            await context.step("a", asyncio.sleep, 3600 if ending == "times out" else 0)
+            await (context.event("go") if ending == "waits" else asyncio.sleep(ending == "is refused"))
+
+        flow.enqueue()
+        tasks.work(burst=True)
+
+    wait_until(lambda: not any(thread.is_alive() for thread in threads))
+    assert threads or ending == "times out"
