@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import time
+from unittest import mock
+
 import pytest
 
+import huton
+from huton._runtime.runs.store import RunStore
 from huton.tasks import Retry
-from tests.tasks.simulated import simulated
+from tests.tasks.simulated import simulated, start_worker
 
 sdk = pytest.importorskip("opentelemetry.sdk.trace")
 
@@ -57,3 +62,31 @@ def test_a_retry_without_a_try_is_no_failure_even_in_a_group(tasks):
     tasks.work(burst=True)
 
     assert [span.status.is_ok for span in exporter.get_finished_spans() if span.name == "process poll"] == [True] * 3
+
+
+@pytest.mark.parametrize("how", ["enqueue", "enqueue_many", "start", "in a body", "schedule"])
+@simulated
+def test_the_span_of_an_enqueue_that_fails_is_an_error(tasks, how):
+    provider, exporter = sdk.TracerProvider(shutdown_on_exit=False), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    instrument(tasks, provider)
+    store = tasks.task(lambda _text="": None, name="store", **{"every": 1} if how == "schedule" else {})
+
+    def refuse(run_store, run_id, call, *args):
+        if call.name == "store":
+            raise huton.OversizedValue("too large")
+        create(run_store, run_id, call, *args)
+
+    create = RunStore.create
+    with mock.patch.object(RunStore, "create", refuse):
+        if how.startswith("enqueue"):
+            with pytest.raises(huton.OversizedValue):
+                store.enqueue() if how == "enqueue" else store.enqueue_many([()])
+        else:
+            tasks.workflow(lambda it: it.start("a", store) if how == "start" else store.enqueue(), name="flow")
+            if how != "schedule":
+                tasks.registered["flow"].enqueue()
+            start_worker(tasks)
+            time.sleep(1.5)
+
+    assert {span.status.is_ok for span in exporter.get_finished_spans() if span.name == "send store"} == {False}

@@ -10,18 +10,16 @@ from functools import partial
 from itertools import count
 
 import pytest
-import trio
 
 import huton
 from huton.tasks import Task, TaskFailed, Tasks
 from huton.tasks._calls.replay_log import ReplayLog
-from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
+from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete
 from huton.tasks._replay import Replayer
 from huton.tasks._workflows import enqueues
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently, resolved
 from tests.tasks.simulated import declare, in_memory, in_memory_and_simulated, work
-from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait_for
 
 
 async def named(context, body):
@@ -29,32 +27,17 @@ async def named(context, body):
         await body()
 
 
-async def native(_context, body):
-    await (with_fail_after if current_runtime() is TRIO else with_timeout)(1, body)
-
-
-async def wait_for(_context, body):
-    await with_wait_for(1, body)
-
-
 async def sibling(context, body):
-    if current_runtime() is TRIO:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(body)
-            await context.sleep("limit", 1)
-            nursery.cancel_scope.cancel()
-    else:
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(body())
-            await context.sleep("limit", 1)
-            task.cancel()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(body())
+        await context.sleep("limit", 1)
+        task.cancel()
 
 
 async def unlimited(_context, body):
     await body()
 
 
-NATIVE = [("asyncio", native), ("awork", native), ("trio", native), ("asyncio", wait_for)]
 NAMED = [("plain", named), ("asyncio", named), ("trio", named)]
 SIBLINGS = [("asyncio", sibling), ("trio", sibling)]
 
@@ -107,7 +90,7 @@ def finish(tasks, style, run):
     assert run.result(0) is None
 
 
-@pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED, *SIBLINGS])
+@pytest.mark.parametrize(("style", "limit"), [*NAMED, *SIBLINGS])
 @in_memory_and_simulated
 def test_a_skipped_call_is_skipped_again(_tasks, style, limit):
     tasks = shop(style, limit, mails := [])
@@ -117,7 +100,7 @@ def test_a_skipped_call_is_skipped_again(_tasks, style, limit):
 
 
 @pytest.mark.parametrize("last", ["closed", "packed", None])
-@pytest.mark.parametrize(("style", "limit"), [("plain", named), ("trio", named), ("asyncio", native)])
+@pytest.mark.parametrize(("style", "limit"), NAMED)
 @in_memory_and_simulated
 def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
     run = skip_shipping(shop(style, limit, mails := [], last=last), style)
@@ -126,7 +109,7 @@ def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
     assert mails == ([last] if last else [])
 
 
-@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", sibling)])
+@pytest.mark.parametrize(("style", "limit"), SIBLINGS)
 @in_memory_and_simulated
 def test_a_run_without_a_replay_log_skips_the_call_again(_tasks, style, limit):
     tasks = shop(style, limit, mails := [])
@@ -138,7 +121,7 @@ def test_a_run_without_a_replay_log_skips_the_call_again(_tasks, style, limit):
     assert mails == ["closed"]
 
 
-@pytest.mark.parametrize(("style", "limit"), [*NAMED, ("asyncio", native)])
+@pytest.mark.parametrize(("style", "limit"), NAMED)
 @in_memory_and_simulated
 def test_removing_the_timeout_of_a_skipped_call_stops_the_run(_tasks, style, limit):
     run = skip_shipping(tasks := shop(style, limit, mails := []), style)
@@ -152,7 +135,7 @@ def test_removing_the_timeout_of_a_skipped_call_stops_the_run(_tasks, style, lim
     assert (run.result(0), mails) == (None, ["closed"])
 
 
-@pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED[1:], *SIBLINGS])
+@pytest.mark.parametrize(("style", "limit"), [*NAMED[1:], *SIBLINGS])
 @in_memory_and_simulated
 def test_a_slow_call_is_interrupted_again(_tasks, style, limit, monkeypatch):
     tasks, add, delays = shop(style, limit, mails := [], waits=False), Task._add, [2]
@@ -169,7 +152,7 @@ def test_a_slow_call_is_interrupted_again(_tasks, style, limit, monkeypatch):
     assert sorted(mails) == ["closed", "packed"]
 
 
-@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", named), ("asyncio", sibling)])
+@pytest.mark.parametrize(("style", "limit"), [("trio", named), ("asyncio", sibling)])
 @in_memory_and_simulated
 def test_a_later_cancellation_does_not_hide_changing_arguments(tasks, style, limit):
     send = tasks.task(lambda _at: None, name="send")
@@ -211,24 +194,6 @@ def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
     assert (run.result(0), sorted(mails)) == (1, ["closed", "packed"])
 
 
-@in_memory_and_simulated
-def test_a_call_in_a_cancelled_scope_returns_in_no_replay(tasks):
-    send = tasks.task(lambda: None, name="send")
-
-    @tasks.workflow
-    async def order(context):
-        with trio.CancelScope() as scope:
-            scope.cancel()
-            await send.aenqueue()
-        await context.sleep("pause", 1)
-        return scope.cancelled_caught
-
-    run = order.enqueue()
-    work(tasks, "trio", 1.2)
-
-    assert run.result(0)
-
-
 @pytest.mark.slow
 def test_a_timeout_that_expires_together_with_a_sleep():
     assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS
@@ -261,7 +226,7 @@ def mailer(script, mails, *, fields=(), style="plain"):
         return len(set(ids))
 
     function = (lambda context: complete(order(context))) if style == "plain" else order
-    tasks.workflow(function, name="order")
+    tasks.workflow(function, name="order", strict=False)
     return tasks
 
 
@@ -303,7 +268,7 @@ def test_a_replay_recognizes_its_saved_calls_and_fails_at_a_new_one_before_them(
         assert run.result(0) == sum(map(str.isalpha, after))
 
 
-@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", native), *NAMED[1:]])
+@pytest.mark.parametrize(("style", "limit"), NAMED[1:])
 @in_memory
 def test_an_expired_timeout_does_not_hide_a_new_call_before_a_saved_one(tasks, style, limit):
     """If the timeout interrupted the new call, the run would succeed without the result of its saved step."""
@@ -367,7 +332,7 @@ def test_a_rejected_call_is_rejected_again_and_counts_as_repeated(tasks):
         if hooks:
             raise huton.InvalidRequest(hooks.pop())
 
-    @tasks.workflow(strict=True)
+    @tasks.workflow
     def flow(context):
         try:
             mail.enqueue()

@@ -106,6 +106,13 @@ def test_a_refused_result_does_not_repeat_its_function(tasks, how):
     with pytest.raises(TaskFailed):
         run.result()
     assert calls == ["undeclared"]
+    if how != "transact":  # A transaction has had no effect.
+        with pytest.raises(huton.InvalidRequest, match="A retry would repeat that effect"):
+            run.retry()
+    assert run.retry(force=how != "transact")
+    with pytest.raises(TaskFailed):
+        run.result()
+    assert calls == ["undeclared"] * 2
     assert "hunter2" not in repr(tasks.node.bucket("tasks").scan())
 
 
@@ -149,7 +156,7 @@ async def flow(context, login: Login) -> list[Login]:
     late = await echo.aenqueue(second)
     await context.event("finish")
     child = await context.result(await context.start("child", echo, login))
-    return [first, event, second, child, await late.aresult()]
+    return [first, event, second, child, await context.step("late", echo.run(late.id).aresult)]
 
 teams = tasks.node.bucket("teams", type=list[Login])
 if sys.argv[1] == "begin":

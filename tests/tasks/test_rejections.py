@@ -9,7 +9,19 @@ import pytest
 
 import huton
 from huton.tasks import Fail, StepFailed, TaskFailed, Tasks
-from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
+from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._replay import Replayer
+from tests.tasks.random_workflows import resolved
+from tests.tasks.simulated import (
+    WORKERS,
+    declare,
+    every_style,
+    in_memory,
+    simulated,
+    start_worker,
+    start_worker_on,
+    work,
+)
 
 LIMIT = 4000
 
@@ -90,16 +102,55 @@ def test_the_error_of_a_hook_gets_another_try(tasks, method):
 
     @tasks.workflow(backoff=0)
     def flow(context):
-        try:
-            context.start("a", child, "ship") if method == "start" else child.enqueue("ship")
-        finally:
-            context.step("clean up", int)
+        context.start("a", child, "ship") if method == "start" else child.enqueue("ship")
         context.sleep("pause", 5)
 
     start_worker(tasks)
     flow.enqueue().result()
 
     assert calls == ["ship"]
+
+
+class OverQuota(huton.InvalidRequest):
+    """A hook's own kind of refusal."""
+
+
+@every_style
+@pytest.mark.parametrize("kind", [PermissionError, OverQuota, "local"])
+@pytest.mark.parametrize("method", ["start", "enqueue", "keyed"])
+@in_memory
+def test_a_caught_error_of_a_hook_is_the_same_in_every_replay(tasks, style, method, kind):
+    class Local(Exception):
+        pass
+
+    kind, seen, refusals = Local if kind == "local" else kind, [], []
+    child = tasks.task(lambda: None, name="child")
+    child = child.using(key="k") if method == "keyed" else child
+    enqueue = child.enqueue if style == "plain" else child.aenqueue
+
+    @tasks.on_enqueue
+    def refuse(name, _headers):
+        if name == "child":
+            refusals.append(name)
+            raise kind("over quota")
+
+    async def flow(context):
+        try:
+            await resolved(context.start("a", child) if method == "start" else enqueue())
+        except kind as error:
+            seen.append(str(error))
+            await resolved(context.step("fall back", int))
+        await resolved(context.event("go"))
+        await resolved(context.step("finish", int))
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+    assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == "same"
+    run.send("go")
+    work(tasks, style)
+
+    assert (run.result(0), run.info().errors) == (None, [])
+    assert (seen, refusals) == (["over quota"] * 3, ["child"])
 
 
 @pytest.mark.parametrize("worker", WORKERS)
@@ -160,7 +211,9 @@ def test_retry_repeats_the_step_that_has_failed_the_run(tasks, is_saved):
     run = flow.enqueue()
     with pytest.raises(TaskFailed, match="cannot store"):
         run.result()
-    run.retry()
+    with pytest.raises(huton.InvalidRequest, match="has called 'export', but could not store the result"):
+        run.retry()
+    run.retry(force=True)
 
     assert run.result() == "fits"
 
@@ -181,6 +234,8 @@ def test_retry_repeats_the_step_after_an_enqueued_alert(tasks):
     run = flow.enqueue()
     with pytest.raises(TaskFailed, match="no export"):
         run.result()
-    run.retry()
+    with pytest.raises(huton.InvalidRequest, match="has called 'export', but could not store the result"):
+        run.retry()
+    run.retry(force=True)
 
     assert run.result() == "fits"

@@ -101,12 +101,35 @@ def test_retry_all_skips_a_handled_failure_and_delete_all_spares_unfinished_runs
         alone = charge.enqueue()
         tasks.work(burst=True)
 
-        assert "skipped 1 run whose failure a workflow has handled" in invoke("retry", "--all", *place).output
+        assert "skipped 1 run that may be unsafe to retry" in invoke("retry", "--all", *place).output
         assert invoke("delete", "--all", "--older-than", "1d", "--yes", *place).exit_code == 0
         assert sorted(info.status for info in tasks.runs()) == ["failed", "ready", "successful"]
         assert invoke("delete", alone.id, *place).exit_code != 0
         assert invoke("delete", "--all", "--yes", *place).exit_code == 0
         assert [info.id for info in tasks.runs()] == [alone.id]
+
+
+@pytest.mark.slow
+def test_a_compensated_run_is_retried_only_with_force(tmp_path):
+    tasks, place = Tasks(tmp_path), ("--data-dir", tmp_path)
+
+    @tasks.workflow(lease=DEADLINE_S, tries=1)
+    def trip(context):
+        try:
+            context.step("hotel", lambda: 1 / 0)
+        finally:
+            context.step("refund", int)
+
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node, tasks.use(node):
+        first, _ = trip.enqueue_many([(), ()])
+        tasks.work(burst=True)
+
+        refused = invoke("retry", first.id, *place)
+        assert refused.exit_code != 0
+        assert "has saved 'refund' after its failure" in refused.output
+        assert "skipped 2 runs" in invoke("retry", "--all", *place).output
+        assert invoke("retry", first.id, "--force", *place).output == "retried 1 run\n"
+        assert invoke("retry", "--all", "--force", *place).output == "retried 1 run\n"
 
 
 async def test_filters_and_changes_cover_all_pages_and_a_page_reads_few_runs(tmp_path, monkeypatch):

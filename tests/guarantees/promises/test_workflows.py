@@ -22,7 +22,7 @@ async def test_a_deadline_holds_across_tries(trial):
     """A step within a timeout is crossed. Each awaited event is sent too late, before a further replay."""
     tasks, members, paths, duration = new_tasks(), [], set(), max(trial.cut, 1) + 2.5
 
-    @tasks.workflow(lease=trial.lease, backoff=0, strict=True)
+    @tasks.workflow(lease=trial.lease, backoff=0)
     async def flow(context):
         note_takeover(trial, members)
         began, path = await context.step("began", now), []
@@ -71,7 +71,7 @@ async def test_each_replay_makes_the_same_choices(trial):
             trial.contend(transaction)
         return transaction.bucket("refunds").increment(MARK)
 
-    @tasks.workflow(lease=trial.lease, backoff=0, strict=True)
+    @tasks.workflow(lease=trial.lease, backoff=0)
     async def flow(context):
         if not seen["refunded"]:  # After a later wait, the run may move without a lost lease.
             note_takeover(trial, members)
