@@ -15,7 +15,7 @@ are modules of ``huton.tasks._workflows``.
     expiry/NAME          stored by the same versions: what the expiry of one of those did
     native/NAME          the one of those that the block NAME has taken over
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
-    optional/NAME        true for a call of ``enqueue`` that a replay may skip, or ``BEFORE_RETRY``
+    optional/NAME        true for a call of ``enqueue`` that a replay may skip, ``BEFORE_RETRY`` or ``KEYED``
     abandoned/N          the name of a call that the workflow has cancelled
     resumable/NAME       true for such a call after a failed try; it may begin although later steps are saved
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
@@ -159,7 +159,7 @@ class ReplayLog:
     def mark_optional_calls(self) -> None:
         """Note that the run has failed, so that only ``Run.retry`` can lead a replay past its optional calls."""
         for key in list(self._numbers):
-            if key.startswith("optional/"):
+            if key.startswith("optional/") and self.get(key) is True:
                 self.put(key, BEFORE_RETRY)
 
     def save(self, store: RunStore, state: State) -> State:
