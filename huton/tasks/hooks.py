@@ -34,17 +34,7 @@ from huton.tasks._calls.supervisor import POLL_S, Supervisor
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import TaskTimeout
 
-__all__ = [
-    "FailedRun",
-    "StepHooks",
-    "around_replays",
-    "check_hook",
-    "failure_task",
-    "lifespan",
-    "split",
-    "with_headers",
-    "wrap",
-]
+__all__ = ["FailedRun", "StepHooks", "check_hook", "failure_task", "lifespan", "split", "with_headers", "wrap"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 

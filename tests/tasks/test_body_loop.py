@@ -13,10 +13,10 @@ import pytest
 import trio
 
 import huton.aio
+from huton._util.system import isolated_loop
 from huton.tasks import StepFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
 from huton.tasks._replay import Replayer
-from huton.tasks._workflows import body_loop
 from tests.support.waiting import wait_until
 from tests.tasks.simulated import declare, in_memory, simulated, work
 
@@ -70,7 +70,7 @@ MISTAKES = {
 @pytest.mark.parametrize("mistake", MISTAKES)
 @in_memory
 def test_a_native_call_stops_the_run_until_the_code_is_corrected(tasks, style, mistake, monkeypatch):
-    monkeypatch.setattr(body_loop, "CALLBACKS_MAX", 100)
+    monkeypatch.setattr(isolated_loop, "CALLBACKS_MAX", 100)
     (call, remedy), effects, is_corrected = MISTAKES[mistake], [], False
 
     async def flow(context):

@@ -7,7 +7,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NoReturn, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from huton._api.bridge.call_queue import CallQueue
@@ -21,18 +21,17 @@ from huton._api.transactions import Transaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton._util.exception_groups import leaves
+from huton._util.system.isolated_loop import IsolatedLoop
 from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
 
 __all__ = [
-    "IsolatedLoop",
     "TaskBlock",
     "call",
     "checkpoint",
     "commit",
     "current_task",
     "exit_lock_block",
-    "is_isolated",
     "iterate",
     "join",
     "leadership_terms",
@@ -49,22 +48,6 @@ _queues: Final[WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue]] = Weak
 _starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment], asyncio.Future[Any]]] = (
     WeakValueDictionary()
 )
-
-
-class IsolatedLoop(asyncio.AbstractEventLoop):
-    """An event loop whose tasks may do no I/O, such as that of a workflow's body."""
-
-    def refuse(self, activity: str) -> NoReturn:
-        """End the calling task, which does *activity*."""
-        raise NotImplementedError
-
-
-def is_isolated() -> bool:
-    """Return whether the caller runs in an ``IsolatedLoop``."""
-    try:
-        return isinstance(asyncio.get_running_loop(), IsolatedLoop)
-    except RuntimeError:
-        return False
 
 
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -211,7 +194,7 @@ def _check_asyncio() -> None:
             "huton.sync.open without an event loop"
         ) from None
     if isinstance(loop, IsolatedLoop):
-        loop.refuse("awaits a call of huton outside a step: move it into context.step or context.transact")
+        loop.refuse("huton")
 
 
 # Locks on asyncio: a block is cancelled when its lock is lost.

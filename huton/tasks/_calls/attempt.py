@@ -9,18 +9,19 @@ from contextlib import ContextDecorator
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 
 import attrs
 
 import huton
-from huton._api.bridge.asyncio import is_isolated
 from huton._runtime.backend.simulation_hook import report_try
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
 from huton._util.exception_groups import leaves
 from huton._util.public import public
+from huton._util.system.isolated_loop import is_isolated
 from huton._util.system.loggers import get_logger
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
 from huton.tasks._calls.replay_log import ReplayLog
@@ -250,6 +251,11 @@ class Attempt:
         except huton.LeaseLost:
             self.is_over = self.is_lost = True
             raise Suspended from None
+
+    def access(self, runtime: Runtime) -> Any:  # Any: a ``huton._runtime.runs.trees.Access``
+        """Return requests that unwind the task's function once the run is lost."""
+        transact = partial(self.commit_from_task, runtime, may_speculate=False)
+        return SimpleNamespace(transact=transact, delete_job=self.connection.access(runtime).delete_job)
 
     async def update(self, runtime: Runtime, **fields: Any) -> None:  # Any: the fields of a ``State``
         """Change the run's state from within its function."""

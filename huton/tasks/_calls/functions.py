@@ -6,7 +6,6 @@ arguments, or run an async function to its end.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -18,8 +17,8 @@ from typing import Any, Final
 import trio
 
 import huton
-from huton._api.bridge.asyncio import IsolatedLoop
 from huton._util.system.annotations import resolve, signature_of
+from huton._util.system.isolated_loop import is_isolated, running_loop
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.values import check_result_type, dump, is_decorated, load
 
@@ -260,6 +259,4 @@ def _is_declared_async(function: object) -> bool:
 
 def is_in_event_loop() -> bool:
     """Return whether the caller runs in an event loop that can wait for a thread. A workflow's body cannot."""
-    with suppress(RuntimeError):
-        return not isinstance(asyncio.get_running_loop(), IsolatedLoop)
-    return trio.lowlevel.in_trio_task()
+    return trio.lowlevel.in_trio_task() if running_loop() is None else not is_isolated()

@@ -18,15 +18,16 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
 import attrs
 import trio
 
-from huton._runtime.runs.records import derive_id
+from huton._runtime.runs.records import derive_id, describe_error
 from huton._util.exception_groups import leaves
-from huton.tasks._calls.attempt import Attempt, report_error
+from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks._calls.supervisor import POLL_S, has_lost_lease
 from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
@@ -225,3 +226,28 @@ class StepTries:
 
 def _may_succeed(running: Future[Any]) -> bool:
     return not running.done() or running.exception() is None
+
+
+class Inside:
+    """Surrounds the function of the step *name*. If it *reports*, it turns an exception into ``StepFailed``."""
+
+    def __init__(self, name: str, *, reports: bool = False) -> None:
+        self._name: Final = name
+        self._reports: Final = reports
+
+    def __enter__(self) -> None:
+        self._outer = running_step.set(self._name)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, DeadlinePassed):
+            error = None  # The step has not failed.
+        if error is not None:
+            report_error(error)
+        with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
+            running_step.reset(self._outer)
+        if self._reports and isinstance(error, Exception):
+            raise step_failed(self._name, error) from error
+
+
+def step_failed(name: str, error: Exception) -> StepFailed:
+    return StepFailed(f"the step {name!r}", *describe_error(error))

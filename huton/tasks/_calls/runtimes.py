@@ -107,9 +107,6 @@ class AsyncRuntime(Runtime, ABC):
     def cancel_scope(self) -> AbstractContextManager[Callable[[], object]]:
         """Provide a function that cancels the block, which must be the rest of its task."""
 
-    @abstractmethod
-    def current_task(self) -> object: ...
-
 
 class _Asyncio(AsyncRuntime):
     _closing: Final = WeakSet[asyncio.AbstractEventLoop]()
@@ -188,9 +185,6 @@ class _Asyncio(AsyncRuntime):
         assert task is not None
         yield task.cancel
 
-    def current_task(self) -> object:
-        return asyncio.current_task()
-
 
 class _Trio(AsyncRuntime):
     """Uses ``huton.sync`` in threads, because a node of the trio API cannot outlive a block."""
@@ -236,9 +230,6 @@ class _Trio(AsyncRuntime):
     def cancel_scope(self) -> Iterator[Callable[[], object]]:
         with trio.CancelScope() as scope:
             yield scope.cancel
-
-    def current_task(self) -> object:
-        return trio.lowlevel.current_task()
 
 
 BLOCKING: Final = Runtime()

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from datetime import datetime
 from math import inf
 from types import TracebackType
 from typing import Final, NoReturn
@@ -21,12 +22,14 @@ import attrs
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
 from huton._util.exception_groups import leaves
+from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.history import LAST, History, Order
 from huton.tasks._workflows.outcomes import mismatch
 from huton.tasks._workflows.replay_positions import ReplayPosition
+from huton.tasks.options import DURATION_MAX_S, to_seconds
 
 IN_TIME: Final = "in time"
 
@@ -81,6 +84,15 @@ class Block:
 
 enclosing: Final[ContextVar[tuple[Block, ...]]] = ContextVar("enclosing", default=())
 """The blocks around the calling code, the outermost first."""
+
+
+def to_deadline(name: str, value: object) -> float:
+    """Return the time that *value*, a ``datetime`` or a duration from now, stands for."""
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise InvalidRequest(f"{name} is {value!r}: expected a datetime with a time zone")
+        value = max(0, value.timestamp() - time.time())
+    return time.time() + max(0, to_seconds(name, value, -DURATION_MAX_S))
 
 
 def first_due(blocks: Iterable[Block], order: Order | None = None) -> Block | None:

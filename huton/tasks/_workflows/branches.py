@@ -40,10 +40,6 @@ T = TypeVar("T")
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
 
-DEADLOCK: Final = (
-    "awaits a future, lock or queue that none of its branches will release: if a thread or another run does that, "
-    "move the wait into a step"
-)
 
 # Any, throughout this module: the results of workflows, and the events of asyncio or trio.
 
@@ -126,6 +122,11 @@ class Branches:
             # The garbage collector closes an abandoned coroutine in any thread.
             is_collected = isinstance(error, GeneratorExit)
             self.loop.end(asyncio.CancelledError if is_cancelled else Suspended, waits=not is_collected)
+            if is_cancelled and not is_collected and main.cancelled():
+                try:
+                    main.result()
+                except asyncio.CancelledError as where:  # Its traceback shows where the body was.
+                    raise error from where
             raise
         has_ended = main.done()
         self.loop.end(Suspended)
@@ -283,7 +284,7 @@ class Branches:
             if recorded := next((each.recorded for each in self._parked if each.recorded), None):
                 attempt.refuse(recorded.mismatch())
             elif not waits:
-                self.loop.stop_run(DEADLOCK)
+                self.loop.on_misuse("deadlock")
             else:
                 self._blocks.check_wait(None)
         attempt.waits.update(waits)

@@ -68,8 +68,9 @@ class RecordedOutcome:
             self._replay_log.put(self.key, INTERRUPTED, cause)
         elif not self.was_interrupted:
             self._stop("be interrupted")
-        elif cause is not None and is_timeout(cause.name) and not self.has_native_cause:
-            if is_timeout(earlier := self._replay_log.cause(self.key)) and earlier != cause.name:
+        elif cause is not None and cause.name != (earlier := self._replay_log.cause(self.key)):
+            is_other_block = is_timeout(cause.name) and is_timeout(earlier) and not self.has_native_cause
+            if is_other_block:
                 self._stop(f"be interrupted by {cause.name}")
 
     def mismatch(self, now: str = "continue") -> ReplayMismatch:

@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from itertools import repeat
@@ -32,7 +33,6 @@ from huton._runtime.runs.records import (
     StepKind,
     describe_error,
     evolve,
-    is_timeout,
     keys_of,
     refusal_name,
     step_key,
@@ -41,10 +41,11 @@ from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton._util.system.annotations import result_type
 from huton.errors import OversizedValue
-from huton.tasks._calls.attempt import Attempt, report_error, running_step
+from huton.tasks._calls.attempt import Attempt, running_step
 from huton.tasks._calls.connection import UserChange
+from huton.tasks._calls.loops import drive
 from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
-from huton.tasks._calls.retries import DeadlinePassed, StepTries
+from huton.tasks._calls.retries import DeadlinePassed, Inside, StepTries, step_failed
 from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._calls.unwinding import Suspended, unwind
 from huton.tasks._calls.values import check_result_type, dump_result, load, loader, refuses_hidden_field
@@ -59,8 +60,8 @@ from huton.tasks._workflows.blocks import (
     stepping,
     time_left,
     timers_of,
+    to_deadline,
 )
-from huton.tasks._workflows.body_loop import OTHER_LOOP
 from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
@@ -78,7 +79,7 @@ from huton.tasks.errors import (
     replayed_rejection,
 )
 from huton.tasks.hooks import StepHooks
-from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
+from huton.tasks.options import Seconds, check_name
 from huton.tasks.task import Task, derive_id
 
 T = TypeVar("T")
@@ -159,11 +160,7 @@ class BaseContext:
         if (outer := running_step.get()) is not None:
             raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
         if self._branches is not None:
-            if not (loop := self._branches.loop).is_current:
-                loop.refuse(OTHER_LOOP)
-            loop.check_error(sys.exception())  # The workflow must not take that for a failure of its own work.
-            if self._attempt.is_over:
-                unwind()
+            self._branches.loop.check_caller(sys.exception())
         self._path.check_thread(name)
         if is_new:
             if check_name("the step's name", name) in self._used:
@@ -209,7 +206,8 @@ class BaseContext:
         """Make requests for the workflow's body. No branch continues meanwhile."""
         if (branches := self._branches) is None:
             return await operation(runtime)
-        return branches.loop.call_in_worker(partial(operation, branches.runtime))
+        context = copy_context()
+        return branches.loop.call_in_host(lambda: drive(operation(branches.runtime), context.run))
 
     async def _once(
         self,
@@ -320,7 +318,7 @@ class BaseContext:
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
-        if is_reaction or all(each.kind == "event" or each.error == list(STEP_CANCELLED) for each in attempt.failures):
+        if is_reaction or all(each.error == list(STEP_CANCELLED) for each in attempt.failures):
             self._path.list_abandoned()
         else:
             self._path.excuse(name)
@@ -494,7 +492,7 @@ class BaseContext:
 
         def call() -> Any:
             with attempt.activity:
-                with _Inside(name, reports=True):
+                with Inside(name, reports=True):
                     target = function if hooked is None else hooked.function
                     try:
                         value = target() if tries is None else tries.call(target)
@@ -515,7 +513,7 @@ class BaseContext:
                 is_inline = runtime is BLOCKING or inspect.iscoroutinefunction(function)
                 value = call() if is_inline else await runtime.offload(call)
                 if runtime is not BLOCKING and inspect.isawaitable(value):
-                    with _Inside(name, reports=True):
+                    with Inside(name, reports=True):
                         is_awaiting = True
                         returned.append(value := await value)
                         is_awaiting = False
@@ -555,7 +553,7 @@ class BaseContext:
 
         def produce(store: RunStore) -> object:
             call = partial(function, store.transaction, *args, **kwargs)
-            with _Inside(name):
+            with Inside(name):
                 value = call() if self._hooks is None else self._hooks.call_in_transaction(call)
                 data = self._dump(name, function, value, kind)
             report_try(self._attempt.id, name, None)
@@ -566,7 +564,7 @@ class BaseContext:
             try:
                 return await self._save(runtime, "transact", name, produce, may_speculate=False)
             except Exception as error:
-                failure = _step_failed(name, error)
+                failure = step_failed(name, error)
                 raise (self._final(failure) if refuses_hidden_field(error) else failure) from error
 
         with self._path.calling("transact", name):
@@ -658,8 +656,7 @@ class BaseContext:
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
         self._enqueues.pass_wait(step)
-        has_expiries = self._history.expiries > 0 or any(is_timeout(each.name) for each in self._attempt.failures)
-        recorded.returned(step, has_rivals=method == "first" or has_expiries)
+        recorded.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
 
     async def _cancel_children(self, runtime: Runtime, blocks: tuple[Block, ...], waits: Waits) -> None:
@@ -668,12 +665,15 @@ class BaseContext:
         block = next((each for each in blocks if each.has_expired and cause and each.timer == cause.name), None)
         if block is None or not self._cancels_children or attempt.is_over:
             return
-        names = [name for kind, name in waits if kind == "result" and name in block.children]
-        results = {name: found[1] for name in names if (found := self._history.find("result", name))}
-        cancelled = [name for name in names if name not in results or CANCELLED_ERROR in (results[name].error or ())]
-        attempt.cancelled_children.setdefault(block.timer, []).extend(cancelled)
-        if (ids := [self._children[name].id for name in names if name not in results]) and attempt.new_steps is None:
-            await self._at_once(runtime, lambda it: trees.cancel(_Fenced(attempt, it), ids))
+        cancelled, ids = attempt.cancelled_children.setdefault(block.timer, []), {}
+        for name in [name for kind, name in waits if kind == "result" and name in block.children]:
+            if (found := self._history.find("result", name)) is None:
+                ids[self._children[name].id] = name
+            elif CANCELLED_ERROR in (found[1].error or ()):
+                cancelled.append(name)
+        if ids and attempt.new_steps is None:
+            done = await self._at_once(runtime, lambda it: trees.cancel(attempt.access(it), list(ids)))
+            cancelled += [ids[each] for each in done]
 
     def _suspend(self, waits: Waits) -> NoReturn:
         self._attempt.waits.update(waits)
@@ -772,56 +772,8 @@ class BaseContext:
         raise self._final(TaskFailed(subject, *step.error), step)
 
 
-@attrs.frozen
-class _Fenced:
-    """The requests of *attempt*, which fail once it has lost its run. See ``huton._runtime.runs.trees.Access``."""
-
-    attempt: Attempt
-    runtime: Runtime
-
-    async def transact(self, change: Callable[[RunStore], T]) -> T:
-        return await self.attempt.commit_from_task(self.runtime, change, may_speculate=False)
-
-    async def delete_job(self, queue: str, job_id: int) -> None:
-        await self.attempt.connection.access(self.runtime).delete_job(queue, job_id)
-
-
-class _Inside:
-    """Surrounds the function of the step *name*. If it *reports*, it turns an exception into ``StepFailed``."""
-
-    def __init__(self, name: str, *, reports: bool = False) -> None:
-        self._name: Final = name
-        self._reports: Final = reports
-
-    def __enter__(self) -> None:
-        self._outer = running_step.set(self._name)
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, DeadlinePassed):
-            error = None  # The step has not failed.
-        if error is not None:
-            report_error(error)
-        with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
-            running_step.reset(self._outer)
-        if self._reports and isinstance(error, Exception):
-            raise _step_failed(self._name, error) from error
-
-
-def _step_failed(name: str, error: Exception) -> StepFailed:
-    return StepFailed(f"the step {name!r}", *describe_error(error))
-
-
 def _new_step(
     kind: StepKind, name: str, at: float, value: object, order: Order | None = None, *, duration: float | None = None
 ) -> Step:
     data, patch = Exact.split(value)
     return Step(kind=kind, name=name, at=at, value=data, exact=patch, order=order and order.stored(), duration=duration)
-
-
-def to_deadline(name: str, value: object) -> float:
-    """Return the time that *value*, a ``datetime`` or a duration from now, stands for."""
-    if isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise huton.InvalidRequest(f"{name} is {value!r}: expected a datetime with a time zone")
-        value = max(0, value.timestamp() - time.time())
-    return time.time() + max(0, to_seconds(name, value, -DURATION_MAX_S))

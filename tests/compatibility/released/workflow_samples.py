@@ -70,6 +70,7 @@ async def nested(context, seconds, *, is_native, is_outer):
                 async with limit("inner", 2 * LONG_S if is_outer else seconds):
                     return await context.event("paid")
             await act(context, "remind")
+    return None
 
 
 async def gathered(context, seconds, *, is_native):
