@@ -231,7 +231,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         nightly=Form(seeds(75), 1),
     ),
     "random-programs": Check(
-        "Replays random workflows that use the timeouts of asyncio and trio.",
+        "Replays random workflows that use the tasks, locks and races of asyncio.",
         "python -m tests.tasks.native_programs",
         nightly=Form(seeds(500), 1),
     ),
