@@ -10,6 +10,8 @@ deploys an edit, and runs a worker. The model checks that:
 - unchanged code and the edits in ``SAFE`` stop no run, and skip no wait that has returned;
 - a stopped run finishes after a rollback;
 - no block expires at an added or renamed wait, or among added steps, before a wait that has returned.
+
+Some seeds of ``play`` are strict. They keep only the deployments that the dry run passes, and then never stop.
 """
 
 from __future__ import annotations
@@ -166,7 +168,8 @@ def source(program, style):
 class World:
     """Deploys programs, and records what they see and do."""
 
-    def __init__(self, style):
+    def __init__(self, style, *, is_strict=False):
+        self.is_strict = is_strict
         self.style, self.endings, self.effects, self.log = style, {}, Counter(), []
         self.seen, self.skipped = [], set()
 
@@ -199,7 +202,7 @@ class World:
         names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify, name="notify")}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
-        return tasks, tasks.workflow(names["flow"], name="flow", tries=1), order
+        return tasks, tasks.workflow(names["flow"], name="flow", tries=1, strict=self.is_strict), order
 
     def work(self, tasks, run):
         """Make a worker replay *run*, and return whether it has stopped."""
@@ -252,11 +255,16 @@ def play(random, world):
         assert verdict in expected if is_pristine else verdict != "broken"
         world.log.append(edit := random.choice(EDITS))
         deployed = world.deploy(edited := author.edit(program, edit))[0]
-        verdict, has_stopped = world.predict(deployed, run), world.work(deployed, run)
+        verdict = world.predict(deployed, run)
+        if world.is_strict and verdict not in ("same", "broken"):
+            counts["withheld", False] += 1
+            continue
+        has_stopped = world.work(deployed, run)
         counts[verdict, has_stopped] += 1
         assert has_stopped == (verdict == "broken") or verdict == "new step"
         if has_stopped:
-            assert not (is_pristine and edit in SAFE), "a safe edit has stopped the run"
+            is_safe = edit in SAFE and not (world.is_strict and edit == "add step")
+            assert not (is_pristine and is_safe), "a safe edit has stopped the run"
             assert not world.work(tasks, run), "the rollback has not resumed the run"
         else:
             tasks, program, is_pristine = deployed, edited, is_pristine and edit in SAFE
@@ -301,7 +309,7 @@ def play_in_block(random, world):
 
 def check_seed(seed, scenario=play, *, in_memory=False):
     """Return the number of deployments by their verdict, and by whether they have stopped the run."""
-    world = World(STYLES[seed % len(STYLES)])
+    world = World(STYLES[seed % len(STYLES)], is_strict=scenario is play and seed % 3 == 2)
     try:
         if in_memory:
             with open_memory():
