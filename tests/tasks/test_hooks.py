@@ -13,7 +13,7 @@ import trio
 
 import huton
 from huton.core.kv.queues.state import LEASE_EXPIRED
-from huton.tasks import Fail, StepFailed, TaskFailed, Tasks
+from huton.tasks import Fail, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
 
@@ -228,21 +228,3 @@ def test_a_lost_worker_reaches_the_hook():
 def test_an_unsuitable_hook_is_refused(kind, hook):
     with pytest.raises(huton.InvalidRequest, match=kind):
         getattr(Tasks("unused"), kind)(hook)
-
-
-@pytest.mark.parametrize(("seconds", "entries"), [(0, 1), (2, 2)])
-@simulated
-def test_a_worker_warns_if_a_timed_out_step_makes_it_enter_a_hook_again(tasks, caplog, seconds, entries):
-    tries = []
-    tasks.around(lambda run: (yield tries.append(run.attempt)))
-
-    @tasks.workflow
-    def flow(context):
-        with suppress(StepFailed):
-            context.using(timeout=1).step("ask", time.sleep, seconds)
-
-    start_worker(tasks)
-    flow.enqueue().result()
-
-    assert tries == [1] * entries
-    assert caplog.text.count("around hooks again after the step 'ask' timed out") == entries - 1

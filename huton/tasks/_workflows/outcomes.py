@@ -45,9 +45,8 @@ class RecordedOutcome:
         return self.was_interrupted and TIMEOUT_NAME.fullmatch(self._replay_log.cause(self.key)) is not None
 
     def forget(self) -> None:
-        """Let the wait end in any way."""
+        """Let the wait end in any way in this replay. The entry stays, so that version 0.8 can still replay the run."""
         self._earlier, self.was_interrupted = None, False
-        self._replay_log.put(self.key, None)
 
     def expect(self, step: Step | None) -> None:
         """Stop unless the wait may end with the saved *step*, or without one, may continue."""
@@ -57,7 +56,7 @@ class RecordedOutcome:
     def returned(self, step: Step, *, has_rivals: bool) -> None:
         """Note that the wait has ended with *step*, if it *has_rivals*: saved outcomes that could take its place."""
         self._replay_log.repeated.add(self.key)
-        if has_rivals:
+        if has_rivals and not TIMEOUT_NAME.fullmatch(step.name):
             self._replay_log.put(self.key, _describe(step), step)
 
     def interrupted(self) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gc
 import runpy
+import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
@@ -14,7 +16,9 @@ from huton.tasks._replay import Replayer
 from tests.compatibility.released import workflow_samples as samples
 from tests.compatibility.released.harness import SAMPLES, unpack
 from tests.compatibility.released.wall_clock import set_wall_clock
+from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S
+from tests.tasks.random_deployments import wake
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
@@ -143,3 +147,26 @@ def test_a_run_that_is_not_strict_continues_without_its_expired_timeout(tmp_path
 
         assert (run.info().status, samples.effects) == ("successful", [])
         assert "a timeout of asyncio or trio" in run.info().warnings[0]
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("is_corrected", [False, True])
+def test_the_last_release_finishes_the_runs_that_this_version_has_replayed(tmp_path, monkeypatch, is_corrected):
+    """During a deployment, a worker of this version refuses the old code, or replays the corrected one."""
+
+    def released(command):
+        program = [*released_python(tmp_path / command), "-", command, str(tmp_path)]
+        source = Path(samples.__file__).read_text()
+        return subprocess.run(program, input=source, text=True, stdout=subprocess.PIPE, cwd=tmp_path, check=True).stdout
+
+    released("record")
+    monkeypatch.setattr(samples, "effects", [])
+    with huton.sync.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S) as node:
+        for run in runs_of(tasks := samples.declare(node, is_corrected=is_corrected)).values():
+            node.transact(lambda it, run=run: wake(tasks._connection.store(it), run.id))
+        samples.work(tasks)
+    gc.collect()
+
+    assert samples.effects == []
+    assert released("finish") == f"{['ship'] * (len(samples.FORMS) - 1)} [('supplier', [])]\n"

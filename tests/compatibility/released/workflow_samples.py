@@ -1,6 +1,7 @@
 """Workflows as written for huton 0.8.0, and as corrected for the body's own loop.
 
-    python workflow_samples.py DIRECTORY    with huton 0.8.0: leaves one unfinished run of each in DIRECTORY/data
+    python workflow_samples.py record DIRECTORY    with huton 0.8.0: leaves unfinished runs in DIRECTORY/data
+    python workflow_samples.py finish DIRECTORY    with huton 0.8.0: finishes them, and prints the further effects
 
 Each workflow calls ``paid(context)`` in one of the forms below, ships or releases the order, and awaits "archived".
 A timeout lasts ``SHORT_S`` and has expired in the sample, or lasts ``LONG_S`` and is still running.
@@ -165,5 +166,21 @@ def record(directory):
     (directory / "written-at").write_text(str(int(time.time())))
 
 
+def finish(directory):
+    with huton.sync.open(directory / "data", shared=False) as node:
+        tasks = declare(node, is_corrected=False)
+        runs = {name: tasks.registered[name].run(key=str(LONG_S)) for name, seconds in RUNS if seconds == LONG_S}
+        tasks.run(runs["child"].info().steps[0].value).send("paid", True)
+        for event in ("paid", "checked", "archived"):
+            for name, seconds in RUNS:
+                tasks.registered[name].run(key=str(seconds)).send(event, True)
+        for _ in range(2):  # A worker postpones the runs that it refuses.
+            for info in tasks.runs("ready"):
+                node.transact(lambda it, id=info.id: (store := tasks._connection.store(it)).wake(id, store.state(id)))
+            work(tasks)
+        left = [(info.task, info.errors[-1:]) for info in tasks.runs() if info.status != "successful"]
+        print(sorted(each.partition(" ")[2] for each in effects), left)
+
+
 if __name__ == "__main__":
-    record(Path(sys.argv[1]))
+    {"record": record, "finish": finish}[sys.argv[1]](Path(sys.argv[2]))
