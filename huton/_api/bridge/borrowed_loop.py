@@ -7,13 +7,13 @@ from typing import Final, ParamSpec, TypeVar, cast
 
 import trio
 
-from huton._api.bridge.asyncio import is_isolated
 from huton._api.bridge.call_queue import CallQueue
 from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.trio_thread import LoopCall, ThreadWaiter, TrioLoop
 from huton._api.node import Node
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
+from huton._util.system.isolated_loop import is_isolated
 from huton.errors import WrongThread
 
 P = ParamSpec("P")

@@ -33,7 +33,6 @@ from huton._runtime.runs.records import WARNING_KEY, StepKind, refusal_name
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ABANDONED_PREFIX, BEFORE_RETRY, RESTART_KEY, ReplayLog
-from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.arguments import digests_of
 from huton.tasks._workflows.enqueues import KEYED, Enqueues
@@ -152,7 +151,7 @@ class PathCheck:
                     self._dropped.add(name)
                 else:
                     self._cancelled.append(name)
-                    self._lengths[current_runtime().current_task()] = len(self._abandoned) + len(self._cancelled)
+                    self._lengths[asyncio.current_task()] = len(self._abandoned) + len(self._cancelled)
             raise
 
     def list_abandoned(self) -> None:
@@ -165,7 +164,7 @@ class PathCheck:
     def settle(self) -> None:
         """Note that the current task begins a step. Unless that is cleanup, no error has cancelled its calls."""
         if self._lengths and sys.exception() is None:
-            length = self._lengths.pop(current_runtime().current_task(), 0)
+            length = self._lengths.pop(asyncio.current_task(), 0)
             self._replay_log.settled_calls = max(self._replay_log.settled_calls, length)
 
     def is_abandoned(self, name: str) -> bool:
