@@ -237,7 +237,7 @@ class Worker:
 
     def _on_done(self, lease: Lease) -> None:
         del self._open[lease]
-        if lease.loss_reason == STOPPED_REASON:
+        if lease.loss_reason == STOPPED_REASON and lease.error is None:  # The job was released.
             if self._is_grace_over:
                 log.warning("%s has outlasted the worker's grace period, and will run again", lease)
         elif lease.loss_reason:

@@ -59,7 +59,8 @@ Verdicts:
   unused records  it would skip a saved step, wait or timeout
   unchecked       it writes outside its steps, takes too long, may need its hooks,
                   or has yet to read an event, or a result that no longer fits
-  broken          it would stop or fail, or its task is unknown
+  broken          it would stop or fail, or its task is unknown; skipping a saved
+                  step stops a run, unless its workflow has strict=False
 
 \b
 Exit code 1: a run is broken, or has another difference that --allow does not cover.

@@ -29,15 +29,15 @@ def node(tmp_path, request):
 def check(node, monkeypatch):
     """Suspend three orders. Return a function that checks them against a workflow with another beginning."""
 
-    def shop(begin, name="order"):
+    def shop(begin, name="order", strict=True):
         def order(context):
             begin(context, tasks)
             context.event("archived")
 
-        return (tasks := Tasks(node)), tasks.workflow(order, name=name)
+        return (tasks := Tasks(node)), tasks.workflow(order, name=name, strict=strict)
 
-    def check(begin, *arguments, name="order"):
-        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(tasks=shop(begin, name)[0], __spec__=None))
+    def check(begin, *arguments, **options):
+        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(tasks=shop(begin, **options)[0], __spec__=None))
         result = CliRunner().invoke(replay, ["shop", *arguments], catch_exceptions=False)
         assert node.bucket("tasks").scan() == stored
         return result.exit_code, result.stdout
@@ -63,11 +63,12 @@ def test_each_change_gets_its_verdict(check):
         original(context, tasks)
 
     def verdict(*arguments, **options):
-        code, output = check(*arguments, **options)
+        code, output = check(*arguments, **{"strict": False} | options)
         return code, output.partition(": 3 runs of order")[0]
 
     assert check(original) == (0, "same: 3 runs of order\n")
     assert verdict(audited) == verdict(audited, "--allow", "audit") == (1, "new step")
+    assert verdict(audited, "--allow", "audit *", strict=True) == (1, "broken")
     assert verdict(audited, "--allow", "audit *") == (0, "new step (allowed)")
     assert verdict(lambda context, _: context.sleep("pause", 1)) == (1, "new step")
     assert verdict(lambda *_: None, "--allow", "reserve") == (1, "unused records")
@@ -77,7 +78,7 @@ def test_each_change_gets_its_verdict(check):
 
 
 def test_runs_can_be_selected_and_listed_as_json(check):
-    code, output = check(lambda *_: sys.stdout.write("noise"), "--json")
+    code, output = check(lambda *_: sys.stdout.write("noise"), "--json", strict=False)
     first, _, _ = map(json.loads, output.splitlines())
 
     assert (code, first["verdict"], sorted(first["names"])) == (1, "unused records", ["payment", "reserve"])
