@@ -161,7 +161,7 @@ def _path(kind: type) -> str:
 
 def _blank_error(error_type: str) -> Exception | None:
     """Return an instance of the imported class with the dotted path *error_type*, without arguments or attributes."""
-    path, found = error_type.split("."), []
+    path, found = error_type.split("."), list[object]()
     for length in reversed(range(1, len(path))):
         with suppress(Exception):  # The module is another one.
             found.append(reduce(getattr, path[length:], sys.modules[".".join(path[:length])]))

@@ -66,9 +66,9 @@ def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, endin
         starts.append(time.monotonic())
         time.sleep(6 if len(starts) == 1 else 0)
 
-    @tasks.workflow(
-        **{"tries": 1, "strict": False, **options}, backoff=0, lease=3, timeout=1 if ending == "timeout" else None
-    )
+    options = {"tries": 1, "strict": False, **options}  # The step has another name in each replay.
+
+    @tasks.workflow(**options, backoff=0, lease=3, timeout=1 if ending == "timeout" else None)
     def flow(context):
         ids.append(context.id)
         context.using(timeout=1 if "step" in ending else None).step(f"act {len(ids)}", act)

@@ -41,9 +41,9 @@ def _raise_in_next_handler() -> None:
         return trace
 
     frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("huton.tasks."):
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("huton."):
         frame = frame.f_back
-    while frame is not None and not frame.f_globals.get("__name__", "").startswith("huton.tasks."):
+    while frame is not None and not frame.f_globals.get("__name__", "").startswith("huton."):
         frame.f_trace, frame = trace, frame.f_back
     vars(_displaced).setdefault("trace", sys.gettrace())
     sys.settrace(lambda *_: None)

@@ -227,6 +227,7 @@ async def walk_tasks(walk, node, tasks):
         await walk(context.step, "step", int)
         await walk(context.using(tries=2).step, "retried", int)
         await walk(context.transact, "transact", lambda transaction: transaction.bucket("b").set("k", b""))
+        await walk(context.gather, context.step("branch", int))
         await walk(context.sleep, "sleep", 0)
         await walk(context.first, "first", "go")
         await walk(context.event, "go")

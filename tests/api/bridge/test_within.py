@@ -210,7 +210,10 @@ def test_transact_step_stays_in_the_asyncio_loop(address):
 
         @tasks.workflow(name="flow")
         async def flow(context) -> bool:
-            thread = threading.get_ident()
+            async def loop_thread():
+                return threading.get_ident()
+
+            thread = await context.step("thread", loop_thread)
             return await context.transact("step", lambda _: threading.get_ident() == thread)
 
         run = flow.enqueue()

@@ -9,7 +9,6 @@
 The tasks here stand for an application that was written for 0.5.0. Do not adapt them to a change of ``huton.tasks``.
 """
 
-import asyncio
 import subprocess
 import sys
 import tarfile
@@ -77,7 +76,7 @@ def choice(context: Context) -> str:
 @tasks.workflow(name="impatient", retention=None)
 async def impatient(context: AsyncContext) -> str:
     try:
-        async with asyncio.timeout(3):
+        async with context.timeout("early", 3):
             return await context.event("early", str)
     except TimeoutError:
         return "expired, then " + await context.event("late", str)

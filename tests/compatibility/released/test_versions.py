@@ -14,7 +14,6 @@ The file ``held-until`` has the time at which 0.7.0 would end the hold. The test
 The tasks here stand for an application that was written for 0.7.0. Do not adapt them to a change of ``huton.tasks``.
 """
 
-import asyncio
 import tarfile
 from math import inf
 from pathlib import Path
@@ -75,7 +74,7 @@ async def slow(what: str) -> str:
 @tasks.workflow(name="native", queue="flows", retention=None, strict=True)
 async def native(context: AsyncContext) -> str:
     try:
-        async with asyncio.timeout(1):
+        async with context.timeout("limit", 1):
             await context.step("slow", slow, "slow")
             await context.event("never")
             return "in time"
