@@ -160,13 +160,13 @@ class StepHooks:
         """Return the step whose tries each call *function* within the hooks."""
 
         def call() -> Any:
-            context, inner = self._prepare(self._outside, step)
+            context, inner = self._prepare(step)
             loop = None if is_in_event_loop() else self._loop
             value = context.run(_call_within, self._hooks, function, inner, self._attempt, loop)
             return await_result(lambda: value) if may_await and inspect.isawaitable(value) else value
 
         async def await_result(start: Callable[[], Awaitable[Any]] = function) -> Any:
-            context, inner = self._prepare(self._outside, step)
+            context, inner = self._prepare(step)
             return await drive(_await_within(self._hooks, start, inner, self._attempt), context.run)
 
         step = HookedStep(await_result if may_await and inspect.iscoroutinefunction(function) else call)
@@ -174,18 +174,19 @@ class StepHooks:
 
     def call_in_transaction(self, function: Callable[[], Any]) -> Any:
         """Call *function* within the plain hooks. Async ones cannot wait here, so it gets their variables instead."""
-        has_async = self._loop is not None and any(map(inspect.isasyncgenfunction, self._hooks))
-        context, inner = self._prepare(self._body if has_async else self._outside, HookedStep(function))
+        context, inner = self._prepare(HookedStep(function))
         return context.run(_call_within, self._hooks, function, inner, self._attempt)
 
-    def _prepare(self, start: Context, step: HookedStep) -> tuple[Context, _Inner]:
+    def _prepare(self, step: HookedStep) -> tuple[Context, _Inner]:
         """Return the context for the hooks of the calling *step*, and what surrounds its function within them."""
-        changes, context = context_changes(self._body, copy_context()), start.copy()
+        changes, context = context_changes(self._body, copy_context()), self._outside.copy()
         context.run(running_step.set, running_step.get())
 
         @contextmanager
         def inner() -> Iterator[None]:
-            with _setting(changes):
+            fresh = dict(context_changes(self._outside, copy_context()))  # A skipped async hook has set nothing.
+            skipped = [each for each in context_changes(self._outside, self._body) if each[0] not in fresh]
+            with _setting([*skipped, *changes]):
                 yield
             if step.is_abandoned:
                 raise TaskTimeout("the step exceeded its time limit")

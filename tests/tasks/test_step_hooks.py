@@ -122,13 +122,19 @@ def test_the_body_gets_the_variables_of_the_hooks_and_a_step_gets_those_of_the_b
 @simulated
 def test_the_writes_of_transact_commit_with_its_result_after_the_hooks(tasks, style):
     refusals, local = [False, True], threading.local()
+    key = ContextVar("key", default="count" if style == "plain" else "")
     database = Database(refusals.pop)
     tasks.around(database.hook)
     tasks.around(lambda _run: (yield setattr(local, "bucket", "acme")))
 
+    @tasks.around
+    async def select(_run):
+        key.set("count")
+        yield
+
     def count(transaction):
         database.insert("counted")
-        return transaction.bucket(local.bucket).increment("count")
+        return transaction.bucket(local.bucket).increment(key.get())
 
     async def flow(context):
         return await resolved(context.transact("count", count))

@@ -6,6 +6,7 @@ import gc
 import runpy
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,6 @@ from tests.compatibility.released.harness import SAMPLES, unpack
 from tests.compatibility.released.wall_clock import set_wall_clock
 from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S
-from tests.tasks.random_deployments import wake
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
@@ -164,7 +164,7 @@ def test_the_last_release_finishes_the_runs_that_this_version_has_replayed(tmp_p
     monkeypatch.setattr(samples, "effects", [])
     with huton.sync.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S) as node:
         for run in runs_of(tasks := samples.declare(node, is_corrected=is_corrected)).values():
-            node.transact(lambda it, run=run: wake(tasks._connection.store(it), run.id))
+            node.transact(partial(samples.wake, tasks, run.id))
         samples.work(tasks)
     gc.collect()
 

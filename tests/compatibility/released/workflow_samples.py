@@ -166,6 +166,10 @@ def record(directory):
     (directory / "written-at").write_text(str(int(time.time())))
 
 
+def wake(tasks, run_id, transaction):
+    (store := tasks._connection.store(transaction)).wake(run_id, store.state(run_id))
+
+
 def finish(directory):
     with huton.sync.open(directory / "data", shared=False) as node:
         tasks = declare(node, is_corrected=False)
@@ -176,7 +180,7 @@ def finish(directory):
                 tasks.registered[name].run(key=str(seconds)).send(event, True)
         for _ in range(2):  # A worker postpones the runs that it refuses.
             for info in tasks.runs("ready"):
-                node.transact(lambda it, id=info.id: (store := tasks._connection.store(it)).wake(id, store.state(id)))
+                node.transact(partial(wake, tasks, info.id))
             work(tasks)
         left = [(info.task, info.errors[-1:]) for info in tasks.runs() if info.status != "successful"]
         print(sorted(each.partition(" ")[2] for each in effects), left)
