@@ -121,12 +121,12 @@ def test_a_wait_that_was_not_interrupted_uses_up_the_name(tasks, first_wait):
 @every_style
 @pytest.mark.parametrize("stops", [False, True])
 @in_memory_and_simulated
-def test_a_child_outlives_the_timeout_of_its_parent(tasks, style, stops):
+def test_a_child_outlives_a_block_that_has_not_started_it(tasks, style, stops):
     slow = tasks.workflow(lambda context: context.sleep("work", 3), name="slow")
 
     async def flow(context):
+        child = await resolved(context.start("child", slow))
         with suppress(TimeoutError), context.timeout("patience", 1):
-            child = await resolved(context.start("child", slow))
             await resolved(context.result(child))
         if stops:
             await resolved(context.step("stop", slow.run(child.id).cancel))

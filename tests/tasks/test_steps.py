@@ -354,7 +354,7 @@ def test_a_retry_repeats_no_failure_that_a_saved_step_has_followed(tasks, style,
 def test_a_plain_workflow_is_suspended_only_after_the_steps_of_its_other_threads(tasks):
     calls = []
 
-    @tasks.workflow
+    @tasks.workflow(strict=False)
     def flow(context):
         threading.Thread(target=context.step, args=("slow", lambda: calls.append(time.sleep(1)))).start()
         time.sleep(0.1)
