@@ -207,7 +207,7 @@ class BaseContext:
         if (branches := self._branches) is None:
             return await operation(runtime)
         context = copy_context()
-        return branches.loop.call_in_host(lambda: drive(operation(branches.runtime), context.run))
+        return cast("T", branches.loop.call_in_host(lambda: drive(operation(branches.runtime), context.run)))
 
     async def _once(
         self,
