@@ -28,11 +28,6 @@ async def within(block):
         await asyncio.sleep(0)
 
 
-async def finished_thread():
-    (future := Future()).set_result(None)
-    await asyncio.wrap_future(future)
-
-
 async def poll():
     while True:  # the mistake under test
         await asyncio.sleep(0)
@@ -54,7 +49,7 @@ MISTAKES = {
     "timeout": (lambda: within(asyncio.timeout(9)), "context.timeout"),
     "wait_for": (lambda: asyncio.wait_for(asyncio.Future(), 9), "context.timeout"),
     "thread": (lambda: asyncio.to_thread(int), "runs it in a thread"),
-    "wrapped thread": (finished_thread, "runs it in a thread"),
+    "wrapped thread": (lambda: asyncio.wrap_future(Future()), "runs it in a thread"),
     "socket": (lambda: asyncio.open_connection("127.0.0.1", 0), "loop.create_connection"),
     "nursery": (lambda: within(trio.open_nursery()), "context.gather"),
     "trio sleep": (partial(trio.sleep, 1), "context.sleep"),

@@ -235,7 +235,12 @@ class _Numbered:
 
 
 class _Future(_Numbered, asyncio.Future[Any]):
-    pass
+    """Only its callback shows that ``asyncio.wrap_future`` has tied it to a thread."""
+
+    def add_done_callback(self, callback: Any, /, *, context: Context | None = None) -> None:
+        if "chain_future" in getattr(callback, "__qualname__", ""):
+            cast("IsolatedLoop", self.get_loop()).refuse("call_soon_threadsafe")
+        super().add_done_callback(callback, context=copy_context() if context is None else context)
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
