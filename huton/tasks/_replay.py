@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NoReturn
 import attrs
 
 import huton
-from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
+from huton._runtime.runs.records import UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout, refusal_name
 from huton._util.exception_groups import leaves
 from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import start_alone
@@ -198,14 +198,13 @@ def _unreached(context: Context | AsyncContext, state: State, history: History) 
     """Return the names of the steps, waits and timeouts that earlier replays have reached, but not this one."""
     attempt, names = context._attempt, []
     reached = {*context._used, *context._enqueues.repeated, *(name for _, name in attempt.waits)}
+    reached.update([*map(refusal_name, reached)])
     for kind, name in history.records:
         if kind in ("step", "transact", "start", "sleep", "rejected") and name not in reached:
             found = history.find("sleep", name)
             names += [] if found and is_replay_log(found[1]) else [name]
     if (awaited := _awaited(state)) is not None and awaited not in reached:
         names.append(awaited)
-    native = [*history.timeouts, *(name for _, name, _ in state.timers or () if TIMEOUT_NAME.fullmatch(name))]
-    names += [name for name in native if name not in attempt.matched_timeouts]
     return list(dict.fromkeys([*names, *context._replay_log.unrepeated()]))
 
 

@@ -10,12 +10,13 @@ deploys an edit, and runs a worker. The model checks that:
 - unchanged code and the edits in ``SAFE`` stop no run, and skip no wait that has returned;
 - a stopped run finishes after a rollback;
 - no block expires at an added or renamed wait, or among added steps, before a wait that has returned.
+
+Some seeds of ``play`` are strict. They keep only the deployments that the dry run passes, and then never stop.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import copy
 import itertools
 import logging
@@ -26,7 +27,6 @@ from dataclasses import make_dataclass
 from random import Random
 
 import attrs
-import trio
 
 import huton
 from huton.tasks import Tasks
@@ -43,7 +43,6 @@ SAFE = ("nothing", "rename function", "wrap in function", "inline function", "ad
 EDITS = (
     *SAFE,
     "remove field",
-    "add native",
     "remove timeout",
     "rename timeout",
     "widen",
@@ -88,7 +87,7 @@ class Author:
         return Part(kind, f"{kind}{next(self.numbers)}", list(body), self.random.choice((0.6, 0.9, 1.7, 2.6)))
 
     def parts(self, depth=0):
-        nested = ("function", "named", "named") + ("native", "native", "native", "fork") * self.is_async
+        nested = ("function", "named", "named") + ("named", "fork", "fork") * self.is_async
         simple = (*WAITS, "event", "event", "step", "enqueue")
         kinds = self.random.choices((nested, simple + nested, simple)[depth], k=self.random.randint(1, 2) + (not depth))
         return [self.part(kind, self.parts(depth + 1) if kind in nested else ()) for kind in kinds]
@@ -98,8 +97,8 @@ class Author:
         kinds = {
             "rename function": ["function"],
             "inline function": ["function"],
-            "remove timeout": ["named", "native"],
-            "widen": ["named", "native"],
+            "remove timeout": ["named"],
+            "widen": ["named"],
             "rename timeout": ["named"],
             "remove call": [*WAITS, "step", "enqueue"],
             "reorder branches": ["fork"],
@@ -117,7 +116,7 @@ class Author:
             del program.fields[:1]
         elif edit.startswith("rename"):
             part.name = self.part(part.kind).name
-        elif edit in ("wrap in function", "add named") or (edit == "add native" and self.is_async):
+        elif edit in ("wrap in function", "add named"):
             parent.body[index] = self.part(edit.split()[-1], [part])
         elif edit in ("inline function", "remove timeout", "remove call"):
             part.kind = "sequence"
@@ -138,7 +137,6 @@ class Author:
 
 def source(program, style):
     define, wait = ("def", "") if style == "plain" else ("async def", "await ")
-    native = "with trio.fail_after" if style == "trio" else "async with asyncio.timeout"
 
     def block(head, lines):
         return [f"{head}:", *[f"    {line}" for line in lines or ["pass"]]]
@@ -160,8 +158,7 @@ def source(program, style):
             return [*arms, f"await concurrently({', '.join(f'{name}_{n}' for n in range(len(part.body)))})"]
         if part.kind == "sequence":
             return inner
-        head = f"{native}(" if part.kind == "native" else f"with context.timeout({name!r}, "
-        return block("with suppress(TimeoutError, trio.TooSlowError)", block(f"{head}{part.seconds})", inner))
+        return block(f"with suppress(TimeoutError), context.timeout({name!r}, {part.seconds})", inner)
 
     return "\n".join(
         block(f"{define} flow(context, order: Order)", [*write(program.root), f"{wait}context.event('end')"])
@@ -171,7 +168,8 @@ def source(program, style):
 class World:
     """Deploys programs, and records what they see and do."""
 
-    def __init__(self, style):
+    def __init__(self, style, *, is_strict=False):
+        self.is_strict = is_strict
         self.style, self.endings, self.effects, self.log = style, {}, Counter(), []
         self.seen, self.skipped = [], set()
 
@@ -200,11 +198,11 @@ class World:
             self.act(order.name)
 
         notify.__annotations__["order"] = order
-        names = {"asyncio": asyncio, "trio": trio, "suppress": suppress, "concurrently": concurrently, "Order": order}
+        names = {"suppress": suppress, "concurrently": concurrently, "Order": order}
         names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify, name="notify")}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
-        return tasks, tasks.workflow(names["flow"], name="flow", tries=1), order
+        return tasks, tasks.workflow(names["flow"], name="flow", tries=1, strict=self.is_strict), order
 
     def work(self, tasks, run):
         """Make a worker replay *run*, and return whether it has stopped."""
@@ -252,16 +250,21 @@ def play(random, world):
                 world.log.append(f"send {(event := events.pop(random.randrange(len(events))))}")
                 run.send(event, "sent")
         verdict = world.predict(tasks, run)
-        # A block that has expired ends at an added step, so the replay skips the native timeouts after that step.
+        # A block that has expired ends at an added step, so the replay skips the timeouts after that step.
         expected = ("same", "unused records") if counts["unused records", False] else ("same",)
         assert verdict in expected if is_pristine else verdict != "broken"
         world.log.append(edit := random.choice(EDITS))
         deployed = world.deploy(edited := author.edit(program, edit))[0]
-        verdict, has_stopped = world.predict(deployed, run), world.work(deployed, run)
+        verdict = world.predict(deployed, run)
+        if world.is_strict and verdict not in ("same", "broken"):
+            counts["withheld", False] += 1
+            continue
+        has_stopped = world.work(deployed, run)
         counts[verdict, has_stopped] += 1
         assert has_stopped == (verdict == "broken") or verdict == "new step"
         if has_stopped:
-            assert not (is_pristine and edit in SAFE), "a safe edit has stopped the run"
+            is_safe = edit in SAFE and not (world.is_strict and edit == "add step")
+            assert not (is_pristine and is_safe), "a safe edit has stopped the run"
             assert not world.work(tasks, run), "the rollback has not resumed the run"
         else:
             tasks, program, is_pristine = deployed, edited, is_pristine and edit in SAFE
@@ -281,8 +284,6 @@ def play_in_block(random, world):
     author, edit = Author(random, world.style), random.choice(("add wait", "rename wait", "add steps"))
     block = Part("named", "all", [*author.parts(), Part("event", "never")], seconds=4)
     parts = [part for _, part in block.walk()]
-    for part in parts:
-        part.kind = "fork" if part.kind == "native" else part.kind
     tasks, flow, order = world.deploy(program := Program(block, []))
     run = flow.enqueue(order("root"))
     for part in random.sample(parts[:-1], len(parts) - 1):
@@ -308,7 +309,7 @@ def play_in_block(random, world):
 
 def check_seed(seed, scenario=play, *, in_memory=False):
     """Return the number of deployments by their verdict, and by whether they have stopped the run."""
-    world = World(STYLES[seed % len(STYLES)])
+    world = World(STYLES[seed % len(STYLES)], is_strict=scenario is play and seed % 3 == 2)
     try:
         if in_memory:
             with open_memory():

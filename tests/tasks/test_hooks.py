@@ -13,7 +13,7 @@ import trio
 
 import huton
 from huton.core.kv.queues.state import LEASE_EXPIRED
-from huton.tasks import Fail, StepFailed, TaskFailed, Tasks
+from huton.tasks import Fail, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
 
@@ -81,7 +81,7 @@ def test_a_worker_whose_hook_fails_at_the_start_takes_no_job(tasks):
 @pytest.mark.parametrize("worker", WORKERS)
 @pytest.mark.parametrize("is_async", [False, True])
 @simulated
-def test_a_hook_surrounds_each_try_and_sees_no_failure_in_a_wait(tasks, worker, is_async):
+def test_a_hook_surrounds_each_try_of_a_task(tasks, worker, is_async):
     events, attempt = [], ContextVar("attempt")
 
     @tasks.around
@@ -99,19 +99,17 @@ def test_a_hook_surrounds_each_try_and_sees_no_failure_in_a_wait(tasks, worker, 
         events.append("async")
         yield
 
-    def plain(context):
-        context.sleep("nap", 0.1)
+    def plain():
         return 1 // (attempt.get() - 1)
 
-    async def flow(context):
-        await context.sleep("nap", 0.1)
-        return 1 // (attempt.get() - 1)
+    async def awaited():
+        return plain()
 
     start_worker_on(tasks, worker)
 
-    assert tasks.workflow(flow if is_async else plain, backoff=0).enqueue().result() == 1
-    assert [each for each in events if each != "async"] == ["ok", "ZeroDivisionError", "ok"]
-    assert events.count("async") == 3 * is_async
+    assert tasks.task(awaited if is_async else plain, backoff=0).enqueue().result() == 1
+    assert [each for each in events if each != "async"] == ["ZeroDivisionError", "ok"]
+    assert events.count("async") == 2 * is_async
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -230,21 +228,3 @@ def test_a_lost_worker_reaches_the_hook():
 def test_an_unsuitable_hook_is_refused(kind, hook):
     with pytest.raises(huton.InvalidRequest, match=kind):
         getattr(Tasks("unused"), kind)(hook)
-
-
-@pytest.mark.parametrize(("seconds", "entries"), [(0, 1), (2, 2)])
-@simulated
-def test_a_worker_warns_if_a_timed_out_step_makes_it_enter_a_hook_again(tasks, caplog, seconds, entries):
-    tries = []
-    tasks.around(lambda run: (yield tries.append(run.attempt)))
-
-    @tasks.workflow
-    def flow(context):
-        with suppress(StepFailed):
-            context.using(timeout=1).step("ask", time.sleep, seconds)
-
-    start_worker(tasks)
-    flow.enqueue().result()
-
-    assert tries == [1] * entries
-    assert caplog.text.count("around hooks again after the step 'ask' timed out") == entries - 1

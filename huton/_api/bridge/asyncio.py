@@ -21,6 +21,7 @@ from huton._api.transactions import Transaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton._util.exception_groups import leaves
+from huton._util.system.isolated_loop import IsolatedLoop
 from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
 
@@ -186,12 +187,14 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 def _check_asyncio() -> None:
     try:
-        asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
     except RuntimeError:
         raise WrongThread(
             "huton.aio needs a running asyncio event loop: use huton.open under trio, or "
             "huton.sync.open without an event loop"
         ) from None
+    if isinstance(loop, IsolatedLoop):
+        loop.refuse("huton")
 
 
 # Locks on asyncio: a block is cancelled when its lock is lost.

@@ -11,13 +11,11 @@ are modules of ``huton.tasks._workflows``.
     frontier/NAME/last   the one of those that has ended last
     last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
     enqueue/N            the task, name and arguments of an interrupted call (``enqueues``)
-    point/PLACE          a snapshot of the native timeouts that were running there (``timeouts``)
-    expiry/NAME          what the expiry of one of those did
-    polling/STEP         the deadline of a native timeout around a step that polls (``unfollowed``)
-    suspend_delay        for how many seconds to wait for futures of unknown origin (``branches``)
-    idle                 how many of those futures have never ended
+    point/PLACE          stored by versions up to 0.8: the timeouts of asyncio and trio there (``native_timeouts``)
+    expiry/NAME          stored by the same versions: what the expiry of one of those did
+    native/NAME          the one of those that the block NAME has taken over
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
-    optional/NAME        true for a call of ``enqueue`` that a replay may skip, or ``BEFORE_RETRY``
+    optional/NAME        true for a call of ``enqueue`` that a replay may skip, ``BEFORE_RETRY`` or ``KEYED``
     abandoned/N          the name of a call that the workflow has cancelled
     resumable/NAME       true for such a call after a failed try; it may begin although later steps are saved
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
@@ -95,6 +93,9 @@ class ReplayLog:
         _, *cause = self._pages[self._numbers[key]][key]
         return str(cause[1]) if cause else ""
 
+    def keys(self, prefix: str) -> list[str]:
+        return [key for key in self._numbers if key.startswith(prefix)]
+
     def interruptions(self) -> Iterator[str]:
         """Yield the keys of the waits that were interrupted."""
         return (key for key, number in list(self._numbers.items()) if self._pages[number][key][0] in INTERRUPTIONS)
@@ -158,7 +159,7 @@ class ReplayLog:
     def mark_optional_calls(self) -> None:
         """Note that the run has failed, so that only ``Run.retry`` can lead a replay past its optional calls."""
         for key in list(self._numbers):
-            if key.startswith("optional/"):
+            if key.startswith("optional/") and self.get(key) is True:
                 self.put(key, BEFORE_RETRY)
 
     def save(self, store: RunStore, state: State) -> State:

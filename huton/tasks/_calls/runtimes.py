@@ -22,14 +22,13 @@ from contextlib import (
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import trio
 
 import huton.aio
 import huton.sync
-from huton._util.system.observed_loop import new_event_loop
 
 T = TypeVar("T")
 
@@ -108,13 +107,6 @@ class AsyncRuntime(Runtime, ABC):
     def cancel_scope(self) -> AbstractContextManager[Callable[[], object]]:
         """Provide a function that cancels the block, which must be the rest of its task."""
 
-    @abstractmethod
-    def current_task(self) -> object: ...
-
-    @abstractmethod
-    async def time_out(self) -> NoReturn:
-        """End the caller as the timeout around it would."""
-
 
 class _Asyncio(AsyncRuntime):
     _closing: Final = WeakSet[asyncio.AbstractEventLoop]()
@@ -153,7 +145,7 @@ class _Asyncio(AsyncRuntime):
             return await watch.next()
 
     def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        with asyncio.Runner() as runner:
             loop = runner.get_loop()
             task = loop.create_task(main())
             try:
@@ -192,12 +184,6 @@ class _Asyncio(AsyncRuntime):
         task = asyncio.current_task()
         assert task is not None
         yield task.cancel
-
-    def current_task(self) -> object:
-        return asyncio.current_task()
-
-    async def time_out(self) -> NoReturn:
-        raise TimeoutError
 
 
 class _Trio(AsyncRuntime):
@@ -244,14 +230,6 @@ class _Trio(AsyncRuntime):
     def cancel_scope(self) -> Iterator[Callable[[], object]]:
         with trio.CancelScope() as scope:
             yield scope.cancel
-
-    def current_task(self) -> object:
-        return trio.lowlevel.current_task()
-
-    async def time_out(self) -> NoReturn:
-        if trio.current_effective_deadline() < inf:
-            await trio.sleep_forever()
-        raise TimeoutError
 
 
 BLOCKING: Final = Runtime()

@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from itertools import repeat
@@ -24,6 +24,7 @@ import trio
 import huton
 import huton.sync
 from huton._runtime.backend.simulation_hook import report_try
+from huton._runtime.runs import trees
 from huton._runtime.runs.records import (
     Call,
     Exact,
@@ -32,23 +33,26 @@ from huton._runtime.runs.records import (
     StepKind,
     describe_error,
     evolve,
-    is_timeout,
     keys_of,
+    refusal_name,
     step_key,
 )
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton._util.system.annotations import result_type
-from huton.tasks._calls.attempt import Attempt, report_error, running_step
+from huton.errors import OversizedValue
+from huton.tasks._calls.attempt import Attempt, running_step
 from huton.tasks._calls.connection import UserChange
+from huton.tasks._calls.loops import drive
 from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
-from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
-from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
+from huton.tasks._calls.retries import DeadlinePassed, Inside, StepTries, step_failed
+from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._calls.unwinding import Suspended, unwind
 from huton.tasks._calls.values import check_result_type, dump_result, load, loader, refuses_hidden_field
 from huton.tasks._workflows.blocks import (
     Block,
     Blocks,
+    Expired,
     Timeout,
     calling,
     enclosing,
@@ -56,10 +60,12 @@ from huton.tasks._workflows.blocks import (
     stepping,
     time_left,
     timers_of,
+    to_deadline,
 )
-from huton.tasks._workflows.branches import BUSY_S, Branches
+from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
+from huton.tasks._workflows.native_timeouts import NativeTimeouts
 from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks._workflows.path_check import PathCheck
 from huton.tasks.errors import (
@@ -67,11 +73,13 @@ from huton.tasks.errors import (
     StepFailed,
     TaskCancelled,
     TaskFailed,
+    TaskTimeout,
     describe_rejection,
     replayed_failure,
     replayed_rejection,
 )
-from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
+from huton.tasks.hooks import StepHooks
+from huton.tasks.options import Seconds, check_name
 from huton.tasks.task import Task, derive_id
 
 T = TypeVar("T")
@@ -119,9 +127,13 @@ class BaseContext:
         self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
         self._path: Final = PathCheck(attempt, history, self._replay_log, self._used, self._enqueues)
         self._block_names: Final[set[str]] = set()
+        self._unsaved: Final[set[str]] = set()  # The steps whose function has returned a result that was rejected.
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
-        self._branches: dict[threading.Thread, Branches] = {}
+        self._branches: Branches | None = None
+        self._hooks: StepHooks | None = None
+        self._natives: Final = NativeTimeouts(history, self._replay_log, self._timers)
+        self._cancels_children: Final = bool(state.cancels_children)
         attempt.deliveries = history.deliveries
         attempt.replay_log = self._replay_log
         attempt.enqueue_once = self._enqueue
@@ -144,11 +156,12 @@ class BaseContext:
     def _begin(self, name: str, *, is_new: bool = True, advice: str = "in a loop, add a number") -> None:
         """Check that the step *name* may begin."""
         if self._attempt.is_over:
-            if sys.exception() is None and (branches := self._branches.get(threading.current_thread())):
-                branches.note_straggler()
             unwind()
         if (outer := running_step.get()) is not None:
             raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
+        if self._branches is not None:
+            self._branches.loop.check_caller(sys.exception())
+        self._path.check_thread(name)
         if is_new:
             if check_name("the step's name", name) in self._used:
                 raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
@@ -168,11 +181,12 @@ class BaseContext:
         attempt, passed = self._attempt, self._awaited if kind == "result" else self._used
         if type(name) is not str or (saved := self._history.shortcuts.get((kind, name))) is None:
             return None
-        if name in passed or attempt.is_over or running_step.get() is not None:
+        if name in passed or attempt.is_over or running_step.get() is not None or enclosing.get():
             return None
         passed.add(name)
-        if kind != "result":
+        if kind != "result" and (attempt.raised or sys.exception() is not None):
             attempt.handled = len(attempt.raised)
+            self._path.begin(name)
         if kind == "start":
             attempt.has_children, self._children[name] = True, saved()
         return saved
@@ -181,12 +195,19 @@ class BaseContext:
         """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
         history, key = self._history, (step.kind, step.name)
         is_plain = history.is_kept and not enclosing.get()  # A block must see each call within it.
-        if is_plain and key in history.records and all(each.was_alone for each in self._branches.values()):
+        if is_plain and key in history.records and (self._branches is None or self._branches.was_alone):
             history.shortcuts[key] = prepare()
 
     def _branches_for(self, runtime: Runtime) -> Branches | None:
-        """Return None for a plain call, or if a decorator runs the workflow in another event loop."""
-        return None if runtime is BLOCKING else self._branches.get(threading.current_thread())
+        """Return None for a plain call."""
+        return None if runtime is BLOCKING else self._branches
+
+    async def _at_once(self, runtime: Runtime, operation: Callable[[Runtime], Awaitable[T]]) -> T:
+        """Make requests for the workflow's body. No branch continues meanwhile."""
+        if (branches := self._branches) is None:
+            return await operation(runtime)
+        context = copy_context()
+        return cast("T", branches.loop.call_in_host(lambda: drive(operation(branches.runtime), context.run)))
 
     async def _once(
         self,
@@ -201,31 +222,29 @@ class BaseContext:
         """After *check*, return the saved step, or the one that *operation* saves. See also ``Branches.step``."""
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
+        self._path.begin(name)
         with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
             if check is not None:
                 await check()
             found = self._history.outcome(kind, name)
-            has_begun = attempt.overrun is not None and attempt.overrun.step == name
             if blocks and branches is not None:
                 await self._await_last_try(branches, name, blocks)
             while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
-                exempt = tuple(each for each in blocks if has_begun or each.position.has_passed(f"{kind}/{name}"))
+                exempt = tuple(each for each in blocks if each.position.has_passed(f"{kind}/{name}"))
                 with stepping(exempt):
                     await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
                 with stepping(blocks), suppress(DeadlinePassed):
                     return await self._perform(runtime, kind, name, operation, may_cancel)
-                has_begun = False
                 if branches is not None:
                     self._replay_log.put(f"last_try/{name}", list(branches.next_order()))
                     await self._await_last_try(branches, name, blocks)
             (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
             if branches is not None and step.error == list(STEP_CANCELLED):
-                await branches.turn(order, within=blocks)  # ``_step`` lets a timeout expire for that.
+                await branches.turn(order, within=blocks)
             elif branches is not None:
                 with stepping(blocks) if blocks else nullcontext():
-                    await branches.turn(order, is_step=True)
-                if self._path.is_abandoned(name):
-                    await self._await_cancellation(runtime, branches, name)
+                    await branches.turn(order)
+                self._check_abandoned(name)
                 branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
             if step.kind == "rejected":
@@ -236,32 +255,22 @@ class BaseContext:
         """If a deadline has ended the tries of the step *name*, delay the expiry of *blocks* as long as they did."""
         if (order := self._replay_log.get(f"last_try/{name}")) is not None:
             with stepping(blocks):
-                await branches.turn(Order(*order), is_step=True)
+                await branches.turn(Order(*order))
 
-    async def _await_cancellation(self, runtime: Runtime, branches: Branches, name: str) -> None:
-        """Report an abandoned call whose turn has come. A strict run first gives its timeout the time to expire."""
-        with branches.working():
-            await runtime.sleep(BUSY_S if self._attempt.is_strict else 0)
-        self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
+    def _check_abandoned(self, name: str) -> None:
+        if self._path.is_abandoned(name):
+            self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
 
     async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
         """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
         attempt, branches = self._attempt, self._branches_for(runtime)
         while True:
             if branches is not None:
-                await branches.turn(LAST, within=blocks, is_step=True)
-                if runtime is TRIO and attempt.is_strict and sys.exception() is None:  # Cleanup may still begin.
-                    await trio.lowlevel.checkpoint_if_cancelled()
-                if self._path.is_abandoned(name):
-                    await self._await_cancellation(runtime, branches, name)
+                await branches.turn(LAST, within=blocks)
+                self._check_abandoned(name)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
-            # A busy branch may be on its way to the saved step. A strict run waits, and another one checks later.
-            is_doubtful = branches is not None and self._path.skipped(name) is not None and branches.has_busy()
-            if is_doubtful and attempt.is_strict and branches and await branches.yield_to_busy():
-                continue
-            if attempt.is_strict or not is_doubtful:
-                self._path.check(name)
+            self._path.check(name)
             if attempt.new_steps is not None:
                 attempt.new_steps.append(name)
                 if branches is not None:
@@ -270,9 +279,9 @@ class BaseContext:
             if not (due := {timer: at for timer, at in timers_of(blocks).items() if at and at <= time.time()}):
                 return
             if branches is None:
-                await self._look(runtime, due)
+                await self._at_once(runtime, partial(self._look, waits=due))
             else:
-                await branches.step(partial(branches.look, due), lambda: False)
+                await branches.step(partial(branches.look, due))
 
     async def _check_return(self, runtime: Runtime) -> None:
         """Apply the ``PathCheck`` to a workflow whose function has returned."""
@@ -309,7 +318,7 @@ class BaseContext:
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
-        if is_reaction or all(each.kind == "event" or each.error == list(STEP_CANCELLED) for each in attempt.failures):
+        if is_reaction or all(each.error == list(STEP_CANCELLED) for each in attempt.failures):
             self._path.list_abandoned()
         else:
             self._path.excuse(name)
@@ -337,20 +346,21 @@ class BaseContext:
                 self._began[name] = time.monotonic()
                 return await operation(), None
             except StepFailed as error:
-                is_polling = (retry := requested_retry(error)) is not None and not retry.use_try
-                if is_polling and branches is not None and (refusal := branches.check_polling(name)):
-                    attempt.refuse(refusal)
-                    raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
-            except huton.InvalidRequest as error:
-                rejection = self._failure(runtime, "rejected", name, describe_error(error))
-                return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
+            except Exception as error:
+                if kind == "step" and not isinstance(error, huton.InvalidRequest):
+                    raise
+                is_own = kind == "step" or type(error) in (huton.InvalidRequest, OversizedValue)
+                saved_as = name if is_own else refusal_name(name)
+                rejection = self._failure(runtime, "rejected", saved_as, describe_error(error))
+                value = describe_rejection(error, has_run=name in self._unsaved)
+                return attrs.evolve(rejection, value=value, duration=None), error
             finally:
                 self._operations.pop()
 
         step, error = await (run() if branches is None else branches.step(run, may_cancel))
         if branches is not None:
-            await branches.turn(order_of(step, self._history.revision), is_step=True)
+            await branches.turn(order_of(step, self._history.revision))
             branches.reach(step)
         if error is not None:
             attempt.failures.append(step)
@@ -388,7 +398,7 @@ class BaseContext:
             state = attempt.own(stored)
             if step is None:
                 step = _new_step(kind, name, store.now, produce(store), order, duration=self._duration(kind, name))
-                store.save_step(self.id, step := evolve(step, error=error) if error else step)
+                store.save_step(self.id, step := evolve(step, error=error, digest=self._path.digests.get(name)))
                 if attempt.tries_left < state.tries - 1 and not state.has_progressed and self._is_progress(name):
                     store.save(self.id, state, attrs.evolve(state, has_progressed=True))
             return step
@@ -414,7 +424,8 @@ class BaseContext:
         try:
             return await self._save(runtime, kind, name, lambda _: data, error=error)
         except Suspended:
-            late, fence = evolve(_new_step(kind, name, time.time(), data), error=error), attempt.token.fence
+            late = evolve(_new_step(kind, name, time.time(), data), error=error, digest=self._path.digests.get(name))
+            fence = attempt.token.fence
             with suppress(huton.RequestError):
                 await attempt.connection.transact(runtime, lambda it: it.save_late_step(self.id, late, fence))
             raise
@@ -458,9 +469,11 @@ class BaseContext:
                 else ""
             )
             raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
+        self._path.check_arguments("step", name, target, args, kwargs, key=self.key)
         function = partial(target, *args, **kwargs)
         attempt, kind, is_awaiting = self._attempt, result_type(function), False
         returned: list[object] = []
+        hooked = None if self._hooks is None else self._hooks.around(function, may_await=runtime is not BLOCKING)
         if tries is not None:
             blocks = [each for each in enclosing.get() if not each.position.has_passed(f"step/{name}")]
             tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
@@ -470,14 +483,23 @@ class BaseContext:
             try:
                 return await self._save_result(runtime, name, self._dump(name, function, value, kind))
             except huton.InvalidRequest as error:
-                if refuses_hidden_field(error):  # The function has had its effect, so no later try may call it again.
-                    await self._save_result(runtime, name, describe_rejection(error), describe_error(error))
+                if not inspect.iscoroutine(value):  # The function has had its effect, so no later try may repeat it.
+                    self._unsaved.add(name)
+                    await self._save_result(
+                        runtime, name, describe_rejection(error, has_run=True), describe_error(error)
+                    )
                 raise self._final(error) from None
 
         def call() -> Any:
             with attempt.activity:
-                with _Inside(name, reports=True):
-                    value = function() if tries is None else tries.call(function)
+                with Inside(name, reports=True):
+                    target = function if hooked is None else hooked.function
+                    try:
+                        value = target() if tries is None else tries.call(target)
+                    except BaseException:
+                        if hooked is not None:
+                            hooked.is_abandoned = True
+                        raise
                 if not inspect.isawaitable(value):
                     returned.append(value)
                     if attempt.is_timed_out or attempt.is_lost:
@@ -491,7 +513,7 @@ class BaseContext:
                 is_inline = runtime is BLOCKING or inspect.iscoroutinefunction(function)
                 value = call() if is_inline else await runtime.offload(call)
                 if runtime is not BLOCKING and inspect.isawaitable(value):
-                    with _Inside(name, reports=True):
+                    with Inside(name, reports=True):
                         is_awaiting = True
                         returned.append(value := await value)
                         is_awaiting = False
@@ -511,15 +533,14 @@ class BaseContext:
             if is_deliberate() and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
             raise
-        if step.error == list(STEP_CANCELLED) and (branches := self._branches_for(runtime)) is not None:
-            # No outcome that this replay has seen has cancelled the step, so a timeout of the workflow's own did.
-            with branches.working(), suppress(TimeoutError):
-                await current_runtime().time_out()
+        if step.error == list(STEP_CANCELLED):
             message = (
                 f"the workflow has stopped waiting for the step {name!r}: an earlier replay cancelled it, but this one "
-                "has not, so its path may differ. The cause is an error outside a step, or a native timeout or sleep "
-                "in place of context.timeout or context.sleep. If this fails the run, retry the run to repeat the step"
+                "has not, so its path may differ. The cause is changed code, or an error outside a step. "
+                "If this fails the run, retry the run to repeat the step"
             )
+            if tries is not None and tries.timeout is not None:  # That may have replaced a timeout of asyncio or trio.
+                raise self._final(replayed_failure(f"the step {name!r}", *describe_error(TaskTimeout(message))), step)
             raise self._final(TimeoutError(message), step)
         return self._load(step, kind)
 
@@ -527,11 +548,14 @@ class BaseContext:
         self, runtime: Runtime, name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
         self._begin(name)
+        self._path.check_arguments("transact", name, function, args, kwargs, key=self.key)
         kind = result_type(function)
 
         def produce(store: RunStore) -> object:
-            with _Inside(name):
-                data = self._dump(name, function, function(store.transaction, *args, **kwargs), kind)
+            call = partial(function, store.transaction, *args, **kwargs)
+            with Inside(name):
+                value = call() if self._hooks is None else self._hooks.call_in_transaction(call)
+                data = self._dump(name, function, value, kind)
             report_try(self._attempt.id, name, None)
             return data
 
@@ -540,7 +564,7 @@ class BaseContext:
             try:
                 return await self._save(runtime, "transact", name, produce, may_speculate=False)
             except Exception as error:
-                failure = _step_failed(name, error)
+                failure = step_failed(name, error)
                 raise (self._final(failure) if refuses_hidden_field(error) else failure) from error
 
         with self._path.calling("transact", name):
@@ -550,7 +574,10 @@ class BaseContext:
         """Enqueue *call* unless an earlier replay has, and return the id of its run."""
         self._begin("enqueue", is_new=False)
 
-        async def read(run_id: str) -> Call | None:
+        if runtime is not BLOCKING and self._branches is not None:
+            runtime = self._branches.runtime
+
+        async def fetch(run_id: str, runtime: Runtime) -> Call | None:
             bucket = (await task._connection.node_for(runtime)).bucket(task._connection.bucket)
             data = await self._attempt.persist(runtime, partial(runtime.call, bucket.get, keys_of(run_id)[0]))
             return None if data is None else Call.decode(data)
@@ -559,23 +586,32 @@ class BaseContext:
             if step.kind == "event":  # An expired timeout also ends a wait.
                 self._enqueues.pass_wait(step)
         branches = self._branches_for(runtime)
-        with nullcontext() if branches is None else branches.holding():
-            name = await self._enqueues.name(task, call, read)
-        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
+        name = await self._enqueues.name(task, call, lambda run_id: self._at_once(runtime, partial(fetch, run_id)))
+        key = task._unique_key
+        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name) if key is None else derive_id(task.name, key)
+
+        def add(runtime: Runtime, call: Call) -> Awaitable[str]:
+            return self._attempt.persist(runtime, partial(task._add, runtime, run_id, call, may_exist=True))
+
+        is_alone = branches is None or branches.was_alone
+        if (
+            key is not None
+            and (was_made := self._enqueues.was_made(task, name, self._used, is_alone=is_alone)) is not None
+        ):
+            if was_made or self._attempt.new_steps is not None:
+                return run_id
+            return await self._at_once(runtime, lambda it: task._send(call, partial(add, it)))
 
         async def operation() -> Step:
-            add = partial(task._add, runtime, run_id, task._with_headers(call), may_exist=True)
-            added_id = await self._attempt.persist(runtime, add)
-            value = Exact.join(added_id, arguments_to_keep(task, call))
+            value = Exact.join(await task._send(call, partial(add, runtime)), arguments_to_keep(task, call))
             return await self._save(runtime, "transact", name, lambda _: value)
 
+        self._path.hooks[name] = partial(task._with_headers, call)
         check = partial(self._enqueues.check, task.name, name, branches)
-        watching = nullcontext() if branches is None else branches.watching()
-        with self._path.calling("transact", name), self._enqueues.recording(task, call, name), watching:
+        with self._path.calling("transact", name), self._enqueues.recording(task, call, name):
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
-            if runtime is TRIO:  # Otherwise the call could return although an expiry is recorded before it.
-                await trio.lowlevel.checkpoint_if_cancelled()
-        self._attempt.enqueued.add(saved_id)
+        if key is None:  # Other callers may share a run with a key, so the next try leaves it alone.
+            self._attempt.enqueued.add(saved_id)
         return saved_id
 
     def _timeout(self, name: str, duration: Seconds | datetime) -> Timeout:
@@ -585,33 +621,59 @@ class BaseContext:
         deadline = to_deadline("duration", duration)
         self._block_names.add(name)
         self._check_room()
-        return Timeout(self._blocks, name, deadline, threading.current_thread() in self._branches)
+        return Timeout(self._blocks, name, deadline, self._branches is not None)
 
     async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
         """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
         recorded, blocks = RecordedOutcome(self._attempt, self._replay_log, method, name, number), enclosing.get()
         if method == "event":
             self._event_waits[name] = recorded
+        if self._natives:
+            natives = self._natives.around(recorded.key, self._history.first(waits)[0], sum(it.is_new for it in blocks))
+            native = self._blocks.take_over(natives, blocks)
+            if native and method != "sleep" and (deadline := max(filter(None, waits.values()), default=None)):
+                waits = {**waits, ("event", native): deadline}
+                if recorded.has_native_cause:
+                    recorded.forget()
         order, step = self._history.first(waits)
         if not recorded.was_interrupted:
             recorded.expect(step)
         with calling(self._attempt, blocks, recorded.key) if blocks else nullcontext():
-            if (branches := self._branches_for(runtime)) is not None:
-                await branches.wait(recorded, order, waits, blocks)
-                if step := step or self._history.first(waits)[1]:
-                    branches.reach(step)
-            elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
-                try:
-                    self._blocks.unwind(block)
-                finally:
-                    recorded.interrupted()
+            try:
+                if (branches := self._branches_for(runtime)) is not None:
+                    await branches.wait(recorded, order, waits, blocks)
+                    if step := step or self._history.first(waits)[1]:
+                        branches.reach(step)
+                elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
+                    try:
+                        self._blocks.unwind(block)
+                    finally:
+                        recorded.interrupted()
+            except (asyncio.CancelledError, Expired):
+                await self._cancel_children(runtime, blocks, waits)
+                raise
             recorded.expect(step)
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
         self._enqueues.pass_wait(step)
-        has_expiries = self._history.expiries > 0 or any(is_timeout(each.name) for each in self._attempt.failures)
-        recorded.returned(step, has_rivals=method == "first" or has_expiries)
+        recorded.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
+
+    async def _cancel_children(self, runtime: Runtime, blocks: tuple[Block, ...], waits: Waits) -> None:
+        """Cancel the children among the interrupted *waits* that one of *blocks* has started, if that has expired."""
+        attempt, cause = self._attempt, self._replay_log.latest
+        block = next((each for each in blocks if each.has_expired and cause and each.timer == cause.name), None)
+        if block is None or not self._cancels_children or attempt.is_over:
+            return
+        cancelled, ids = attempt.cancelled_children.setdefault(block.timer, []), {}
+        for name in [name for kind, name in waits if kind == "result" and name in block.children]:
+            if (found := self._history.find("result", name)) is None:
+                ids[self._children[name].id] = name
+            elif CANCELLED_ERROR in (found[1].error or ()):
+                cancelled.append(name)
+        if ids and attempt.new_steps is None:
+            done = await self._at_once(runtime, lambda it: trees.cancel(attempt.access(it), list(ids)))
+            cancelled += [ids[each] for each in done]
 
     def _suspend(self, waits: Waits) -> NoReturn:
         self._attempt.waits.update(waits)
@@ -641,7 +703,8 @@ class BaseContext:
     async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
         earlier = self._event_waits.get(check_name("the step's name", name))
         if earlier is not None and not earlier.is_interrupted:
-            await runtime.sleep(0)  # The task of the earlier wait may have yet to see its cancellation.
+            # The task of the earlier wait may have yet to see its cancellation.
+            await (runtime if self._branches is None else asyncio).sleep(0)
             earlier = self._event_waits[name]
         advice = "each event needs its own name. To wait for one repeatedly, use context.first"
         self._begin(name, is_new=earlier is None or not earlier.is_interrupted, advice=advice)
@@ -672,14 +735,18 @@ class BaseContext:
 
         async def operation() -> Step:
             task._check_result_type()
-            call = task._with_headers(task._to_call(args, kwargs))
-            return await self._save(runtime, "start", name, partial(create, call))
+            call = task._to_call(args, kwargs)
+            return await task._send(call, lambda it: self._save(runtime, "start", name, partial(create, it)))
 
         self._begin(name)
+        self._path.check_arguments("start", name, task.name, args, kwargs, key=self.key)
+        self._path.hooks[name] = lambda: task._with_headers(task._to_call(args, kwargs))
         self._attempt.has_children = True
         with self._path.calling("start", name):
             step = await self._once(runtime, "start", name, operation)
         child = self._children[name] = Child(step.value, name, task)
+        for block in enclosing.get():
+            block.children.add(name)
         self._add_shortcut(step, lambda: repeat(child).__next__)
         return child
 
@@ -705,42 +772,8 @@ class BaseContext:
         raise self._final(TaskFailed(subject, *step.error), step)
 
 
-class _Inside:
-    """Surrounds the function of the step *name*. If it *reports*, it turns an exception into ``StepFailed``."""
-
-    def __init__(self, name: str, *, reports: bool = False) -> None:
-        self._name: Final = name
-        self._reports: Final = reports
-
-    def __enter__(self) -> None:
-        self._outer = running_step.set(self._name)
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, DeadlinePassed):
-            error = None  # The step has not failed.
-        if error is not None:
-            report_error(error)
-        with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
-            running_step.reset(self._outer)
-        if self._reports and isinstance(error, Exception):
-            raise _step_failed(self._name, error) from error
-
-
-def _step_failed(name: str, error: Exception) -> StepFailed:
-    return StepFailed(f"the step {name!r}", *describe_error(error))
-
-
 def _new_step(
     kind: StepKind, name: str, at: float, value: object, order: Order | None = None, *, duration: float | None = None
 ) -> Step:
     data, patch = Exact.split(value)
     return Step(kind=kind, name=name, at=at, value=data, exact=patch, order=order and order.stored(), duration=duration)
-
-
-def to_deadline(name: str, value: object) -> float:
-    """Return the time that *value*, a ``datetime`` or a duration from now, stands for."""
-    if isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise huton.InvalidRequest(f"{name} is {value!r}: expected a datetime with a time zone")
-        value = max(0, value.timestamp() - time.time())
-    return time.time() + max(0, to_seconds(name, value, -DURATION_MAX_S))
