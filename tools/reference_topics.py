@@ -118,8 +118,8 @@ Pydantic's options count only inside a model or a pydantic dataclass, and in its
 The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
 default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
 omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So does `"pickle"`.
-A dict that stands for a declared model is encoded whole, so if that model has hidden fields, only an exact codec accepts
-data in the dict that pydantic would not write. The same holds for a subclass that hides a field of the declared
+A dict that stands for a declared model is encoded whole, so if that model has hidden fields, only an exact codec
+accepts data in the dict that pydantic would not write. The same holds for a subclass that hides a field of the declared
 class, where pydantic would write that field.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
