@@ -26,7 +26,7 @@ from huton._runtime.node.directory_check import warn_of_running_alone
 from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.local_node import LocalNode
-from huton._runtime.node.restore import check_restore, read_origin
+from huton._runtime.node.restore import check_is_restored, check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.tls_reload import CertificateReloader
 from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
@@ -56,12 +56,14 @@ async def open_embedded(
     finish: Callable[[LocalNode, Storage], object] = lambda *_: None,
     *,
     must_be_new: bool = False,
+    is_restart: bool = False,
 ) -> AsyncIterator[Node]:
     """Run the node that *config* describes for the duration of the block. See ``open_node``.
 
     *prepare* is called before the node starts. With *restore_time_ms*, a restore takes that moment from an archive.
     *finish* is called if the node has stopped without an error, before its storage is closed.
     With *must_be_new*, a directory that belongs to a cluster raises ``ConfigError``.
+    *is_restart* says that the node replaces a running one, so the file in ``restore`` may have changed since.
     """
     if env is None:
         env = system_env(config)
@@ -84,6 +86,8 @@ async def open_embedded(
             config = attrs.evolve(config, name=storage.identity.name)
         if must_fetch and restores_on_start(config):
             storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
+        if config.restore and storage.cluster_info is not None and not (is_restart or restores_on_start(config)):
+            await env.offload.run_sync(partial(check_is_restored, config, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)
         certificates = None

@@ -206,9 +206,6 @@ def find_ignored(config: Config, running: Mapping[str, str]) -> Iterator[str]:
 def find_ignored_at_start(config: Config, running: Mapping[str, str]) -> Iterator[str]:
     """Like ``find_ignored``, for the settings that act only while a node starts."""
     reason = f"because the shared node in {config.data_dir} is already running"
-    restore = describe_restore(config)
-    if config.restore is not None and restore != ON_START and running.get("restore") not in (restore, DOWNLOADED):
-        yield f"restore: the backup {restore} is not restored, {reason}: use a new data directory"
     if config.take_over and running.get("take_over") != "true":
         yield f"take_over: ignoring true, {reason}: close the other programs first"
 

@@ -191,7 +191,7 @@ def leave_cluster(node):
 
 RUN_CASES = {
     "no fault": Run(given(), None, ""),
-    "ignored restore": Run(existing(restore="night.backup"), None, "is not restored"),
+    "ignored restore": Run(existing(restore="night.backup"), huton.ConfigError, "is not restored"),
     "empty prefix": Run(restoring, None, "has no backup yet"),
     "readable secret": Run(readable_secret, None, "credentials.toml", in_gate=False),
     "busy peer port": Run(lambda stack: busy("bind")(stack) | {"request_timeout": 0.5}, huton.ConfigError, "bind"),

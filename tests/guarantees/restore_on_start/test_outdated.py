@@ -13,7 +13,7 @@ from huton._runtime.object_store import ObjectStore
 from huton.core.archive.lineage import list_backups
 from tests.guarantees.restore_on_start.jobs import choices, copy_of, put, run_job, slow_down
 from tests.guarantees.restore_on_start.model import KEEP, Setup, read_state
-from tests.guarantees.restore_on_start.world import Machine
+from tests.guarantees.restore_on_start.world import Machine, current_machine
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ def test_a_directory_with_lost_writes_is_refused_whatever_revision_its_copy_has_
 
 
 @pytest.mark.parametrize(("storage", "log_interval"), [("directory", None), ("s3", None), ("s3", 1)])
-def test_a_copy_without_restore_on_start_backs_up_as_another_history(storage, log_interval, caplog):
+def test_a_copy_without_restore_on_start_needs_a_new_place_for_its_backups(storage, log_interval):
     @Setup(storage=storage, log_interval=log_interval, interval=4).run
     async def _(deployment):
         settings = deployment.settings | {"restore": None}
@@ -64,19 +64,48 @@ def test_a_copy_without_restore_on_start_backs_up_as_another_history(storage, lo
         await run_job(original, settings, "b")
         stored = deployment.world.objects().keys()
 
-        await run_job(copy, settings)
-        assert "The node serves the old data" in caplog.text
-        assert deployment.world.objects().keys() == stored, "an idle copy causes no conflict"
-        for _ in range(KEEP + 2):
+        with pytest.raises(huton.ConfigError, match=r"is outdated.*new place for its backups"):
             await copy.start(**settings)
+        assert deployment.world.objects().keys() == stored
+
+        (place := deployment.world.root / "new place").mkdir()
+        await copy.start(backup_dir=place)
+        assert (await read_state(copy.node)).keys == {"a"}
+
+
+@pytest.mark.parametrize("storage", ["directory", "s3"])
+def test_a_copy_that_runs_beside_its_original_backs_up_as_another_history(storage):
+    @Setup(storage=storage, log_interval=None, interval=4).run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
+        await (copy := copy_of(original)).start(**settings)
+        await run_job(original, settings, *"bbbbbbbbbbbb")
+        stored = deployment.world.objects().keys()
+
+        for _ in range(KEEP + 2):
             await put(copy, *"xyz")
             await trio.sleep(5)
             assert "a restore cannot choose" in (await copy.backup_status()).error
-            await copy.stop()
+        await copy.stop()
 
         assert stored <= deployment.world.objects().keys()
         assert len(deployment.world.objects().keys() - stored) <= 2 * KEEP
         assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+
+
+def test_a_follower_that_lags_behind_the_backups_is_not_outdated():
+    @Setup(interval=4).run
+    async def _(deployment):
+        fleet = await deployment.bootstrap_fleet()
+        await put(fleet[0], "a")
+        await fleet[2].kill()
+        await put(fleet[0], "b")
+        await trio.sleep(15)
+
+        await deployment.start_member(fleet[2])
+        await trio.sleep(15)
+        assert (await read_state(fleet[2].node)).keys == {"a", "b"}
 
 
 @with_and_without_log
@@ -142,7 +171,7 @@ def test_slow_storage_delays_only_the_start_of_an_outdated_directory(is_copy, mo
         assert (await read_state(old.node)).keys == set("abcdefghi")
 
 
-def test_a_start_that_did_not_wait_for_slow_storage_warns_soon_afterwards(caplog, monkeypatch):
+def test_a_start_that_did_not_wait_for_slow_storage_fails_soon_afterwards(monkeypatch):
     @Setup(log_interval=None).run
     async def _(deployment):
         settings = deployment.settings | {"restore": None}
@@ -151,13 +180,14 @@ def test_a_start_that_did_not_wait_for_slow_storage_warns_soon_afterwards(caplog
         await trio.sleep(2)  # No backup is due for the rest of the day.
         await old.stop()
         await run_job(copy_of(old), settings, "b")
-        slow_down(monkeypatch, 1)
+        slow_down(monkeypatch, 2)
+        current_machine.set(old)
 
         started_at = trio.current_time()
-        await old.start(**settings)
-        assert trio.current_time() - started_at < 2
-        await trio.sleep(10)
-        assert "this node's data is outdated" in caplog.text
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            async with huton.open(old.disk, shared=False, **settings):
+                assert trio.current_time() - started_at < 2
+                await trio.sleep(30)
 
 
 def test_a_member_that_started_without_its_storage_accepts_the_backups_of_members_that_joined():
@@ -186,9 +216,8 @@ def test_a_copy_backs_up_normally_once_the_other_backups_are_gone(storage, log_i
     async def _(deployment):
         settings = deployment.settings | {"restore": None}
         await run_job(original := Machine(deployment.world), settings, "a")
-        copy = copy_of(original)
-        await run_job(original, settings, "b")
-        await copy.start(**settings)
+        await (copy := copy_of(original)).start(**settings)
+        await run_job(original, settings, *"bbbbbbbb")
         await put(copy, "x")
         await trio.sleep(5)
         if not is_running:

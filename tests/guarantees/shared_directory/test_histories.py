@@ -276,8 +276,10 @@ def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(hos
     @host.run
     async def _():
         (backup := host.root / "shop.backup").touch()
-        async with host.open(), host.open(restore=backup):
-            assert "is not restored" in messages(host)
+        async with host.open():
+            with pytest.raises(huton.ConfigError, match="is not restored"):
+                async with host.open(restore=backup):
+                    pass
 
 
 def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host):

@@ -382,10 +382,8 @@ def test_an_outdated_copy_of_the_data_directory_does_not_extend_the_archive() ->
             ship(db, b"original")
     archive = {name for name in MemoryStore.objects if "/" in name}
 
-    with start("copy", restore=None) as db:
-        for _ in range(20):
-            db.bucket("b").set("k", b"copy")
-        wait_until(lambda: "a copy or is outdated" in (db.metrics().backups.log_error or ""))
+    with pytest.raises(huton.ConfigError, match="is outdated"):
+        start("copy", restore=None)
     assert {name for name in MemoryStore.objects if "/" in name} == archive
 
 

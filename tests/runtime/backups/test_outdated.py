@@ -19,7 +19,7 @@ from huton._runtime.node.restore import Origin, save_origin
 from huton.core.archive.history import History, Timeline
 from huton.core.archive.survey import Position
 from huton.errors import CorruptRecord, FormatTooNew
-from tests.guarantees.restore_on_start.jobs import choices, copy_of, put, run_job, slow_down, take_backup
+from tests.guarantees.restore_on_start.jobs import copy_of, put, run_job, slow_down, take_backup
 from tests.guarantees.restore_on_start.model import Setup, read_state
 from tests.guarantees.restore_on_start.world import Machine
 from tests.runtime.node.mock_time import on_mock_time
@@ -197,22 +197,6 @@ def test_a_manual_backup_of_an_unchecked_node_does_not_make_it_a_copy():
 
 
 @pytest.mark.slow
-def test_each_copy_of_a_copy_gets_a_name_of_its_own():
-    @Setup(log_interval=None).run
-    async def _(deployment):
-        settings = deployment.settings | {"restore": None}
-        await run_job(original := Machine(deployment.world), settings, "a")
-        copy = copy_of(original)
-        await run_job(original, settings, "b")
-        await run_job(copy, settings, "x")
-        second = copy_of(copy)
-        await run_job(copy, settings, *"yyyyy")
-        await run_job(second, settings, "z")
-
-        assert await choices(deployment) == {frozenset("ab"), frozenset("axy"), frozenset("axz")}
-
-
-@pytest.mark.slow
 def test_an_old_segment_proves_that_the_backups_have_the_writes_of_a_copy():
     """A brief survey leaves out the segments before the last three bases."""
 
@@ -247,9 +231,10 @@ def test_a_copy_that_got_a_new_place_does_not_mistake_its_own_archive_for_the_or
         await (original := Machine(deployment.world)).start(**settings)
         await trio.sleep(1)
         await original.stop()
-        copy = copy_of(original)
+        await (copy := copy_of(original)).start(**settings)
         await run_job(original, settings, "a")
-        await run_job(copy, settings, "x")
+        await put(copy, "x")
+        await copy.stop()
         assert "a restore cannot choose" in caplog.text
         shutil.rmtree(deployment.world.backups)
         deployment.world.backups.mkdir()

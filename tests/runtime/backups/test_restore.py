@@ -162,10 +162,31 @@ async def test_gzip_backup_is_restored_from_a_pipe(tmp_path: Path, caplog: pytes
         with pytest.raises(ConfigError, match="truncated"):
             await restore(data)
     await restore(gzip.compress(whole))
-    assert "is not restored" not in caplog.text
+    await restore(b"")  # A restart does not read the pipe.
 
-    await restore(b"")
-    assert [record.levelname for record in caplog.records if "is not restored" in record.message] == ["WARNING"]
+
+@pytest.mark.slow
+async def test_a_directory_refuses_each_backup_but_the_one_that_it_began_with(tmp_path: Path) -> None:
+    async def start(name: str, backup: Path) -> None:
+        async with open_node(restore_config(tmp_path / name, backup)) as node:
+            await node.wait_ready()
+
+    async with open_node(single_node_config(tmp_path / "old")) as node:
+        await write(node, 1)
+        first = await back_up(node, tmp_path / "first")
+        await write(node, 2)
+        second = await back_up(node, tmp_path / "second")
+    await start("new", first)
+    await start("new", first)
+    (tmp_path / "old" / "restored").write_bytes((tmp_path / "new" / "restored").read_bytes())  # It was interrupted.
+
+    for name, backup in (("old", first), ("old", second), ("new", second), ("new", tmp_path / "missing")):
+        with pytest.raises(ConfigError, match="is not restored"):
+            await start(name, backup)
+    await start("new", first.rename(tmp_path / "renamed"))
+    await start("new", first)
+    with pytest.raises(ConfigError, match="is not restored"):
+        await start("new", second.rename(first))
 
 
 @pytest.mark.slow

@@ -37,9 +37,9 @@ NEW_HISTORY = {history_path(Timeline(0, CLUSTER.hex()).name): b"huton-history 2\
 def fetch(tmp_path, monkeypatch):
     """Restores into ``tmp_path``. With ``backup_url=URL``, that is a restore on start."""
 
-    async def fetch(source=URL, *, is_member=False, function=fetch_restore, **settings):
+    async def fetch(source=URL, *, function=fetch_restore, **settings):
         config = Config(name="a", data_dir=tmp_path, restore=source, **settings)
-        storage = SimpleNamespace(cluster_info=is_member or None, identity=SimpleNamespace(node_id="a"))
+        storage = SimpleNamespace(cluster_info=None, identity=SimpleNamespace(node_id="a"))
         return await function(config, system_env(config), storage)
 
     use_memory_store(monkeypatch)
@@ -78,7 +78,9 @@ async def test_each_choice_starts_above_all_backups(fetch, tmp_path, suffix, rev
     state = await fetch(URL + suffix, backup_url=backup_url)
 
     assert (read_header(state.path).revision, state.data_version, state.upgrade) == (revision, DATA_VERSION_MIN, None)
-    assert read_origin(tmp_path) == Origin("abababab", revision, 9 + BUMP, "" if suffix else URL)
+    assert read_origin(tmp_path) == Origin(
+        "abababab", revision, 9 + BUMP, "" if suffix else URL, source=suffix and URL + suffix
+    )
     assert len(MemoryStore.objects) == 2
 
 
@@ -98,7 +100,7 @@ async def test_a_file_with_a_generated_name_starts_above_its_neighbors(
             (tmp_path / path).write_bytes(history)
     await fetch(tmp_path / name, function=open_backup_file)
 
-    assert read_origin(tmp_path) == Origin("abababab", 0, highest + BUMP, "")
+    assert read_origin(tmp_path) == Origin("abababab", 0, highest + BUMP, "", source=str(tmp_path / name))
     assert ("may repeat" in caplog.text) == (not is_listable)
 
 
@@ -111,13 +113,6 @@ async def test_one_backup_needs_no_permission_to_list_the_others(fetch, tmp_path
     await fetch(f"{URL}/{store(5)}")
 
     assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + BUMP, True)
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize(("suffix", "backup_url"), [("", None), ("", URL), ("/name.backup", URL)])
-async def test_a_member_warns_that_it_skips_an_explicit_restore(fetch, suffix, backup_url, caplog):
-    assert await fetch(URL + suffix, is_member=True, backup_url=backup_url) is None
-    assert ("is not restored" in caplog.text) == bool(suffix or not backup_url)
 
 
 @pytest.mark.real_time
