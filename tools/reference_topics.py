@@ -337,7 +337,8 @@ All runtimes raise the same errors. Indentation shows inheritance.
 {error_tree}
 
 ::: huton AddressUnavailable AdminRequestRefused BackupUnavailable Closed CommandFailed CompareFailed ConfigError
-Conflict CorruptRecord DirectoryLocked DuplicateMember FormatTooNew FrameError HutonError InvalidRequest LeaseLost
+Conflict CorruptRecord DirectoryLocked DuplicateMember Fenced FormatTooNew FrameError HutonError InvalidRequest
+LeaseLost
 LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoRoom NoSpace NotAnInteger NotCertified NotShared
 NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
 RequestError RunsElsewhere

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
@@ -29,7 +29,7 @@ from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.restore import check_is_restored, check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.tls_reload import CertificateReloader
-from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
+from huton._runtime.node.transport.listener import check_ports, listen, watch_address, wrap_tls
 from huton._util.exception_groups import is_only
 from huton._util.security.tls import source_of
 from huton._util.system.files import discard_tree
@@ -42,6 +42,9 @@ from huton.core.peers import AddressBook
 from huton.core.storage.interface import Storage
 from huton.core.wire.bootstrap import MEMBERS_MAX
 from huton.errors import ConfigError, StorageError
+
+if TYPE_CHECKING:
+    from huton._runtime.backups.service import NodeBackups
 
 PORTS_MODULE: Final = "huton._server.embedded_ports"
 """The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
@@ -94,11 +97,16 @@ async def open_embedded(
         if config.tls is not None and (source := source_of(config.tls)) is not None:
             certificates = CertificateReloader(env, config.tls, source, config.name)
             await certificates.load()
-        start_check = None
-        if config.backup_dir or config.backup_url:
+        start_check = fence = None
+        if restores_on_start(config):
+            from huton._runtime.backups.fence import Fence
+
+            await check_ports(env, {"resp": config.resp, "http": config.http})
+            fence = Fence(config, env)
+        elif config.backup_dir or config.backup_url:
             from huton._runtime.backups.outdated import check_at_start
 
-            storage, start_check = await check_at_start(config, env, storage)
+            start_check = await check_at_start(config, env, storage)
         if not isinstance(config, DirectoryConfig) and _is_alone(storage):  # ``open`` warns in each of its programs.
             warn_of_running_alone(config)
         keys = await env.offload.run_sync(partial(load_cluster_keys, config)) if config.key_source else None
@@ -106,9 +114,15 @@ async def open_embedded(
             config, env, AddressBook.decode(storage.peers).lookup(storage.identity.node_id)
         )
         identity = DirectoryIdentity(config.data_dir)
+        local_node = None
         try:
             restored = None
-            if config.restore is not None:
+            if fence is not None:
+                from huton._runtime.backups import takeover
+
+                storage = await takeover.check_directory(config, env, storage, fence)
+                restored = await takeover.restore_directory(config, env, storage, fence)
+            elif config.restore is not None:
                 from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
 
                 if must_fetch:
@@ -127,13 +141,17 @@ async def open_embedded(
             backend.certificates = certificates
             allow_pickling(backend, config)
             node = Node(backend)
-            install_rpc_handler(local_node, node, backend.warning_log)
-            if keys is not None:
-                local_node.transport.serve_http_client = partial(serve_key_holder, backend, node)
+            if fence is None:
+                _serve_peer_port(backend, node)
             is_on_disk = identity.remember(keep_open=False)
             local_node.check_directory = partial(_check_directory, local_node.guard, identity)
-            backups = None
-            if start_check is not None:
+            backups: NodeBackups | None = None
+            if fence is not None:
+                from huton._runtime.backups.service import FencedBackups
+
+                local_node.is_state_verified = restored is None
+                backups = FencedBackups(backend, config, origin, fence)
+            elif start_check is not None:
                 from huton._runtime.backups.service import NodeBackups
 
                 local_node.is_state_verified = start_check.is_state_verified
@@ -145,7 +163,8 @@ async def open_embedded(
             ):
                 if is_on_disk:
                     local_node.start_soon(_watch_directory, local_node)
-                local_node.start_soon(serve_inspection_socket, backend, node)
+                if fence is None:
+                    local_node.start_soon(serve_inspection_socket, backend, node)
                 if credentials_file is not None:
                     local_node.start_soon(credentials_file.reload_on_change, env)
                 if keys is not None:
@@ -158,10 +177,13 @@ async def open_embedded(
                 if download is not None:
                     local_node.start_soon(_remove_after_restore, backend, env, download)
                 if backups is not None:
-                    await backups.prepare_to_serve(needs_base=restored is not None and restored.needs_base)
+                    await backups.prepare_to_serve()
                     local_node.start_soon(backups.run)
+                if fence is not None:  # Until now, the storage may have lacked a write.
+                    _serve_peer_port(backend, node)
+                    local_node.start_soon(serve_inspection_socket, backend, node)
                 async with nullcontext() if ports is None else ports.serve(local_node, backend.server_context(node)):
-                    with register_member(local_node.guard, lambda: local_node.me.address):
+                    with register_member(local_node.guard, lambda: backend.core.me.address):
                         yield node
             finish(local_node, storage)
         except ExceptionGroup as group:
@@ -172,10 +194,18 @@ async def open_embedded(
         finally:
             for listener in listeners:
                 await trio.aclose_forcefully(listener)
+            if fence is not None and not (local_node is not None and local_node.is_handing_over):
+                await fence.withdraw()
     finally:
         # All worker threads have ended, so the storage is no longer in use.
         with trio.CancelScope(shield=True):
             await env.offload.run_sync(storage.close)
+
+
+def _serve_peer_port(backend: LocalBackend, node: Node) -> None:
+    install_rpc_handler(backend.core, node, backend.warning_log)
+    if backend.core.keys is not None:
+        backend.core.transport.serve_http_client = partial(serve_key_holder, backend, node)
 
 
 @asynccontextmanager

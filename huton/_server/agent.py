@@ -19,7 +19,7 @@ from huton._api.open import open_node
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.system import system_env
-from huton._runtime.node.transport.listener import bound_address
+from huton._runtime.node.transport.listener import bound_address, check_ports
 from huton._runtime.shared.directory import SharedDirectory
 from huton._server.agent_ports import log_port_exposures, peer_port_exposure
 from huton._server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
@@ -29,7 +29,7 @@ from huton._server.systemd import notify
 from huton._util.system.loggers import get_logger
 from huton._util.system.processes import raise_open_files_limit
 from huton._util.system.signals import HANGUP_SIGNALS, STOP_SIGNALS
-from huton.config import Config
+from huton.config import Config, restores_on_start
 from huton.errors import HutonError, SafetyViolation
 
 __all__ = ["ListenAddresses", "run_agent"]
@@ -129,6 +129,8 @@ async def _serve(
 ) -> None:
     directory = SharedDirectory(config.data_dir)
     directory.claim_for_agent(shared=config.shared)
+    if restores_on_start(config):
+        await check_ports(env, {"resp": listen_addresses.resp, "http": listen_addresses.http})
     async with open_node(attrs.evolve(config, shared=False), env=env) as node, ProtectedNursery() as nursery:
         context = make_server_context(node)
         if context.certificates is not None:

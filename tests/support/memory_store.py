@@ -27,8 +27,9 @@ class MemoryStore:
     def __init__(self, url: ObjectUrl) -> None:
         self.url = url
 
-    async def names(self) -> list[str]:
-        return list({"".join(name.partition("/")[:2]) for name in self.objects.copy()})
+    async def names(self, folder: str = "") -> list[str]:
+        names = [name.removeprefix(folder) for name in self.objects.copy() if name.startswith(folder)]
+        return list({"".join(name.partition("/")[:2]) for name in names})
 
     async def sizes(self, folder: str, start: str = "", stop: str = "~", **_: bool) -> dict[str, int]:
         found = [item for item in self.objects.copy().items() if folder + start < item[0] < folder + stop]

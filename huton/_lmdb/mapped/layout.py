@@ -1,6 +1,7 @@
 """The format of the file in which a node publishes the changes that its latest checkpoint does not contain.
 
     offset 0        the header: see ``Header``
+    HEADER_BYTES    with restore on start, the lease: see ``encode_lease``
     RECORDS_OFFSET  records without gaps, up to ``Header.end``
 
     record          crc32 u32 of the rest, sequence number u64, size u32 of the payload, payload
@@ -30,6 +31,9 @@ DATA_VERSION_MAX: Final = 12
 HEADER: Final = Struct(">8s?HIQQQQQQQq")
 CHECKSUM_BYTES: Final = 4
 HEADER_BYTES: Final = HEADER.size + CHECKSUM_BYTES
+
+LEASE: Final = Struct(">QQ")
+LEASE_BYTES: Final = LEASE.size + CHECKSUM_BYTES
 
 RECORDS_OFFSET: Final = 4096
 RECORD_HEAD: Final = Struct(">IQI")
@@ -83,6 +87,18 @@ def decode_header(data: bytes) -> Header | None:
     if not data.startswith(MAGIC) or crc32(fields) != int.from_bytes(data[-CHECKSUM_BYTES:], "big"):
         return None
     return Header._make(HEADER.unpack(fields)[1:])
+
+
+def encode_lease(number: int, ends_at: int) -> bytes:
+    """Encode that the header with *number* is linearizable until the machine's monotonic clock reaches *ends_at*."""
+    fields = LEASE.pack(number, ends_at)
+    return fields + crc32(fields).to_bytes(CHECKSUM_BYTES, "big")
+
+
+def decode_lease(data: bytes, number: int) -> int:
+    """Return the end of the lease in *data* for the header with *number*, or 0 if there is none."""
+    ends_at: int = LEASE.unpack_from(data)[1] if len(data) == LEASE_BYTES else 0
+    return ends_at if data == encode_lease(number, ends_at) else 0
 
 
 def encode_record(sequence: int, payload: bytes) -> bytes:

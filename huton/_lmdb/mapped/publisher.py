@@ -18,6 +18,7 @@ from huton._lmdb.mapped.layout import (
     RECORDS_OFFSET,
     VALUES_FILE,
     encode_header,
+    encode_lease,
     encode_record,
 )
 from huton._lmdb.permissions import inherit_access
@@ -109,6 +110,12 @@ class ChangePublisher:
         except (OSError, StorageError) as error:
             log.warning("cannot write %s, so other processes read through the socket for now: %s", self._path, error)
             self.close()
+
+    def publish_lease(self, ends_at: int) -> None:
+        """Let other processes treat the published state as linearizable until *ends_at*."""
+        if self._fd is not None:
+            with suppress(OSError):  # They ask the node instead.
+                self._write(encode_lease(self._header_count, ends_at), HEADER_BYTES)
 
     def close(self) -> None:
         """Unlock and remove the files. The node must still hold the lock of its data directory."""

@@ -218,8 +218,11 @@ class LocalBackend(InProcessBackend):
 
     def try_read_point(self) -> ReadPoint | None:
         """Return the point of the latest committed state, or None if only the event loop can. For any thread."""
-        grant = self.core.direct_reads.grant
-        return (grant.revision, grant.cluster_time) if grant is not None and grant.is_linearizable else None
+        reads = self.core.direct_reads
+        grant = reads.grant
+        if grant is None or not (grant.is_linearizable or reads.is_leased(grant)):
+            return None
+        return grant.revision, grant.cluster_time
 
     def server_context(self, admin: NodeAdmin) -> ServerContext:
         """Return the interface to this node that the Redis and HTTP servers use."""
@@ -244,6 +247,7 @@ class LocalBackend(InProcessBackend):
             redis_ports=node.redis_ports,
             compact_member=node.compact_member,
             certificates=self.certificates,
+            is_fenced=lambda: node.fence is not None,
         )
 
     def _is_in_contact(self) -> bool:

@@ -100,6 +100,7 @@ class ServerContext:
         redis_ports: the Redis ports of the other members.
         compact_member: has the named member compact its files, and returns their size before and after.
         certificates: reloads the node's TLS files, if it has any.
+        is_fenced: returns whether a later instance has taken over the node's restore on start.
     """
 
     admin: NodeAdmin
@@ -122,3 +123,4 @@ class ServerContext:
     redis_ports: OtherRedisPorts = attrs.field(kw_only=True)
     compact_member: Callable[[str], Awaitable[tuple[int, int]]] = attrs.field(kw_only=True)
     certificates: Certificates | None = None
+    is_fenced: Callable[[], bool] = lambda: False

@@ -9,8 +9,8 @@ A node that stops writes a *final backup* of the writes that no backup has yet.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncIterable, Awaitable, Callable
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -66,8 +66,6 @@ class BackupTarget(Protocol):
 
     async def has(self, revision: int) -> bool: ...
 
-    async def has_lost(self, revision: int) -> bool: ...
-
     async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
 
     async def prune(self, newest: BackupFile) -> None: ...
@@ -111,8 +109,6 @@ class BackupScheduler:
         self._saved = restored or 0
         self._running = trio.Lock()
         self._scope = trio.CancelScope()
-        self._pauses = 0
-        self._is_finished = False
         # The current interval's backup, until the old ones are deleted.
         self._unpruned: BackupFile | None = None
 
@@ -122,22 +118,9 @@ class BackupScheduler:
         Raises:
             ClosedResourceError: the node is closed.
         """
-        while not self._is_finished:
-            if self._pauses:
-                await self._sleep(self._poll_ns)
-                continue
-            with trio.CancelScope() as self._scope:
-                async with self._running:
-                    await self._run()
-
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Keep a schedule that ``flush`` interrupts during the block from starting again."""
-        self._pauses += 1
-        try:
-            yield
-        finally:
-            self._pauses -= 1
+        with self._scope:
+            async with self._running:
+                await self._run()
 
     async def finish(
         self, drain_writes: Callable[[], Awaitable[None]], ship_log: Callable[[], Awaitable[bool]] | None = None
@@ -146,21 +129,20 @@ class BackupScheduler:
 
         Args:
             drain_writes: makes the node refuse new writes, and waits for the pending ones.
-            ship_log: see ``flush``.
+            ship_log: see ``_flush``.
         """
-        self._is_finished = True
         with trio.CancelScope(shield=True):
-            reason = await self.flush(ship_log, drain_writes)
+            reason = await self._flush(ship_log, drain_writes)
         if reason is None:
             return None
         failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
         log.error("%s", failure)
         return failure
 
-    async def flush(
+    async def _flush(
         self, ship_log: Callable[[], Awaitable[bool]] | None, prepare: Callable[[], Awaitable[None]] | None = None
     ) -> str | None:
-        """Back up the writes so far, while the schedule is paused or finished. Return the reason for a failure.
+        """Back up the writes so far. Return the reason for a failure.
 
         Args:
             ship_log: completes the continuous backup. If it returns True, no other backup is needed.
@@ -203,8 +185,7 @@ class BackupScheduler:
         """Back up the local state, if no backup has it. This needs no quorum, so nothing is claimed or recorded."""
         replica = self._backend.replica
         writes, last = self._backend.last_write, read_schedule(replica.state()).last
-        is_recorded = writes <= max(self._saved, 0 if last is None else last.revision)
-        if is_recorded and not (writes and await self._target.has_lost(writes)):
+        if writes <= max(self._saved, 0 if last is None else last.revision):
             return None
         for revision in sorted({writes, replica.revision}):
             if await self._target.has(revision):

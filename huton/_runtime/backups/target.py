@@ -10,24 +10,20 @@ from pathlib import Path
 from typing import Final
 
 import attrs
-import trio
 
 from huton._runtime.backups.archive_store import open_target
 from huton._runtime.backups.directory import BackupDirectory, BackupFile, staging_directory
 from huton._runtime.backups.outdated import IS_COPY, CopyGuard
 from huton._util.system.loggers import get_logger
-from huton.config import Config, restores_on_start
+from huton.config import Config
 from huton.core.archive.history import Timeline
 from huton.core.archive.lineage import ListedBackup, list_backups
-from huton.core.archive.plan import lacks_write, shares_retention
+from huton.core.archive.plan import shares_retention
 from huton.core.archive.prefix import ClusterArchive
 from huton.core.archive.survey import Position
-from huton.errors import HutonError, RequestError, StorageError
+from huton.errors import RequestError, StorageError
 
 log: Final = get_logger("huton.backup")
-
-CONFIRMATION_WAIT_S: Final = 5.0
-"""How long a stopping node waits for the storage to confirm a backup of which it has a record."""
 
 
 class StoredBackups:
@@ -82,19 +78,6 @@ class StoredBackups:
         if not self._guard.may_be_copy and not await is_listed():
             return False
         return not await self._guard.prepare_backup() or await is_listed()
-
-    async def has_lost(self, revision: int) -> bool:
-        """Return whether a restore on start would lack the write *revision*, which the member has backed up before.
-
-        The backups may have a new place since then. If the storage is unreachable, the member's record counts.
-        """
-        if self._archive is None or not restores_on_start(self._config):
-            return False
-        with trio.move_on_after(CONFIRMATION_WAIT_S), suppress(OSError, HutonError):
-            history = await self._archive.get_history()
-            return history is not None and lacks_write(await self._archive.survey(), history.timeline, revision)
-        log.warning("cannot check whether %s still has this node's last backup", self.path)
-        return False
 
     async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile:
         """Compress and verify *blocks*, and store the backup unless *confirm* raises.

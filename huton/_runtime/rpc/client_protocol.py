@@ -188,11 +188,6 @@ class PendingCalls:
         """The session that new writes use, or None if there is none."""
         return self._session
 
-    @property
-    def has_written(self) -> bool:
-        """Whether any write has succeeded."""
-        return self._last_applied != (0, 0)
-
     def min_read_revision(self) -> int | None:
         """Return the minimum revision that a read must see to include every write that this client knows about.
 

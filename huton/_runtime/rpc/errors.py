@@ -8,7 +8,10 @@ from typing import Final
 from huton import errors
 from huton.core.replica import Overtaken, SessionOver
 from huton.core.wire.rpc import ClientChallenge, ClientProof, ClientReply, compute_proof
-from huton.errors import CommandFailed, HutonError, OversizedValue, RequestError, command_failed, stable_name
+from huton.errors import CommandFailed, Fenced, HutonError, OversizedValue, RequestError, command_failed, stable_name
+
+FENCED: Final = "fenced"
+"""The code of ``Fenced``, which an older client takes for ``NoLeader``."""
 
 _ERRORS_BY_NAME: Final[Mapping[str, type[HutonError]]] = {
     **{name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, HutonError)},
@@ -22,7 +25,8 @@ def error_reply(id: int, error: Exception, revision: int) -> ClientReply:
     if isinstance(error, CommandFailed):
         name = stable_name(error) if isinstance(error, OversizedValue) else "CommandFailed"
         return ClientReply(id, error=name, code=error.code, message=str(error), revision=revision)
-    return ClientReply(id, error=stable_name(error), message=str(error), revision=revision)
+    code = FENCED if isinstance(error, Fenced) else ""
+    return ClientReply(id, error=stable_name(error), code=code, message=str(error), revision=revision)
 
 
 def decode_error(reply: ClientReply) -> RequestError | None:
@@ -33,6 +37,8 @@ def decode_error(reply: ClientReply) -> RequestError | None:
         return command_failed(reply.code, reply.message)
     if reply.error == "InvalidRequest" and reply.code == OversizedValue.CODE:
         return OversizedValue(reply.message)
+    if reply.error == "NoLeader" and reply.code == FENCED:
+        return Fenced(reply.message)
     error = error_from_name(reply.error, reply.message)
     return error if isinstance(error, RequestError) else RequestError(f"{reply.error}: {reply.message}")
 

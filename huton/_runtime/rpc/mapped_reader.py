@@ -24,11 +24,13 @@ from huton._lmdb.mapped.layout import (
     CHANGES_FILE,
     DATA_VERSION_MAX,
     HEADER_BYTES,
+    LEASE_BYTES,
     RECORD_BYTES_MAX,
     RECORDS_OFFSET,
     VALUES_FILE,
     Header,
     decode_header,
+    decode_lease,
     decode_records,
 )
 from huton._lmdb.mapped.tree import MappedTree, Unreadable
@@ -161,7 +163,10 @@ class MappedReader:
                 state = self._state
                 if state is None or not state.is_publisher_alive() or state.mapped_header[:] != state.encoded_header:
                     state = self._catch_up()
-                if not state.is_linearizable if min_revision is None else state.revision < min_revision:
+                if min_revision is None:
+                    if not (state.is_linearizable or state.is_leased()):
+                        break
+                elif state.revision < min_revision:
                     break
                 return read(state, first, second)
             except _Superseded:
@@ -331,6 +336,9 @@ class _Subscription:
             raise Unreadable
         return _PublishedState(self, encoded, header, changes, self._tree_for(header))
 
+    def read_lease(self, number: int) -> int:
+        return decode_lease(files.pread(self._fd, LEASE_BYTES, HEADER_BYTES), number)
+
     def has_rewritten(self, first_sequence: int) -> bool:
         """Return whether the node may have begun to replace the run of records that starts at *first_sequence*."""
         header = decode_header(self.mapped_header[:])
@@ -377,6 +385,8 @@ class _PublishedState:
 
     __slots__ = (
         "_cache",
+        "_lease_ends_at",
+        "_number",
         "_subscription",
         "_version",
         "changes",
@@ -401,6 +411,14 @@ class _PublishedState:
         self.changes, self.tree, self._subscription = changes, tree, subscription
         self._version, self.first_sequence = changes.version, header.first_sequence
         self._cache: dict[bytes, bytes | None] = {}
+        self._number, self._lease_ends_at = header.number, 0
+
+    def is_leased(self) -> bool:
+        """Return whether the node's lease makes this state linearizable now."""
+        now = boot_clock_ns()
+        if now >= self._lease_ends_at:
+            self._lease_ends_at = self._subscription.read_lease(self._number)
+        return now < self._lease_ends_at
 
     def get(self, key: bytes) -> bytes | None:
         """Return the record of a user's key."""

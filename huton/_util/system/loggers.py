@@ -67,6 +67,13 @@ def flush_log(timeout_s: float = inf) -> None:
         threading.Event().wait(delay)  # The program may have replaced ``time.sleep``.
 
 
+def print_if_exiting(message: str) -> None:
+    """Repeat a logged *message* on standard error if the interpreter is exiting, which may have ended the logging."""
+    if not threading.main_thread().is_alive():
+        with suppress(Exception):  # Standard error may be closed.
+            sys.stderr.write(f"huton: {message}\n")
+
+
 class _GuardedLogger(logging.Logger):
     def __init__(self, name: str) -> None:
         super().__init__(name)

@@ -85,7 +85,7 @@ class Location:
         if {"restore", "bind"} <= self.settings.keys():
             config = make_directory_config(self.directory, self.settings)
             if restores_on_start(config):
-                return config  # A plain ``Config`` gets no backup on SIGTERM. This node is its own quorum.
+                return config  # This node is its own quorum.
         settings: dict[str, Any] = {"name": "main", "shared": True, **self.settings}
         return huton.Config(data_dir=self.directory.absolute(), **settings)
 

@@ -298,14 +298,6 @@ class Shipper:
             while self._is_auditing:
                 await self._host.sleep(self._poll_ns // 10)
 
-    async def shorten_replay(self) -> None:
-        """Store an overdue base now. A node that keeps crashing has no later time for that."""
-        if await self._try(SEGMENT, self._list):
-            if not self._is_writing_base:
-                self._is_writing_base = True
-                self._host.start_soon(self._renew_base)
-            await self._wait_for_base()
-
     async def checkpoint_start(self) -> None:
         """Before the first write, prepare a first base without it, so that every later moment can be restored."""
         revision = self._replica.revisions.last_write
@@ -539,13 +531,16 @@ class Shipper:
         time_ms = wall_time_ms(stamp, wall_offset)
         segment = Archived(end, first, stamp, at_least, time_ms, kind, len(content))
         self._uploaded = max(end, self._uploaded)
-        await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
+        await self._upload_segment(segment, content)
         self._segments.append(segment)
         self._position = segment
         if previous.last <= self._restorable:
             self._advance(max(end, self._restorable))
             if not self._store.is_in_old_folder:
                 self._replica.announce_shipped(segment.name)
+
+    async def _upload_segment(self, segment: Archived, content: bytes) -> None:
+        await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
 
     def _read_entries(self, first: int, last: int, pause: Callable[[], object]) -> tuple[int, int, bytes]:
         """Return the last index, the last stamp and the compressed entries of a segment."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import count
 from typing import Final
@@ -66,6 +66,17 @@ def listen_error(setting: str, address: Address, error: OSError) -> ConfigError:
     """Return the exception for an *error* while listening on *address*."""
     kind = AddressUnavailable if is_missing_address(error) else ConfigError
     return kind(f"{setting}: cannot listen on {address}: {error}")
+
+
+async def check_ports(env: Env, addresses: dict[str, Address | None]) -> None:
+    """Raise ``ConfigError`` unless the *addresses*, by setting, can all be bound now."""
+    async with AsyncExitStack() as stack:
+        for setting, address in addresses.items():
+            try:
+                for listener in [] if address is None else await env.network.listen(address.host, address.port):
+                    stack.push_async_callback(trio.aclose_forcefully, listener)
+            except OSError as error:
+                raise listen_error(setting, address or NO_ADDRESS, error) from error
 
 
 async def watch_address(config: Config, env: Env, advertised: Address) -> None:

@@ -1,0 +1,167 @@
+"""The start of a node that has restore on start: keep or replace its data directory, claim, and restore.
+
+Two copies of a directory must never continue one timeline, because the late segment of one would hide the entries of
+the other. So a directory continues only if it provably is that of the last instance, or if it comes from a node
+without this feature. All other starts restore into a new timeline.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from huton._lmdb.directory import PREVIOUS_DIRECTORY
+from huton._runtime.backups.fence import Fence
+from huton._runtime.backups.outdated import compare, describe_outdated, has_source_continued, read_stopped
+from huton._runtime.backups.restore_source import continue_latest, plan_start
+from huton._runtime.eventloop.env import Env
+from huton._runtime.node.recovery.rejoin import set_data_aside
+from huton._runtime.node.recovery.startup import verify_state
+from huton._runtime.node.restore import InitialState, Origin, read_origin, restore_error, save_origin
+from huton._util.system.loggers import get_logger
+from huton.config import Config
+from huton.core.archive.commits import find_pending
+from huton.core.archive.plan import choices, conflicts
+from huton.core.archive.prefix import survey_prefix
+from huton.core.archive.standing import LocalData, Standing, has_skipped_restore
+from huton.core.archive.survey import Survey
+from huton.core.storage.interface import Storage
+from huton.errors import ConfigError, FormatTooNew
+
+log: Final = get_logger("huton.backup")
+
+REMEDY: Final = (
+    "To continue from the backups, start with an empty data directory. "
+    "To keep the directory's data instead, start it with a new place for its backups"
+)
+
+
+@contextmanager
+def reporting_errors(fence: Fence) -> Iterator[None]:
+    """Turn a failure of the storage into the ``ConfigError`` of a start."""
+    try:
+        yield
+    except OSError as error:
+        raise restore_error(str(fence.store.url), error) from error
+    except FormatTooNew as error:
+        raise ConfigError(f"restore: {fence.store.url}: {error}") from error
+
+
+async def check_directory(config: Config, env: Env, storage: Storage, fence: Fence) -> Storage:
+    """Return *storage*, for which *fence* then has a claim, or an empty one if a restore must replace it.
+
+    Raises:
+        ConfigError: the backup storage failed, or the directory can neither continue nor be replaced.
+        StorageError: the disk failed.
+    """
+    if storage.cluster_info is None:
+        return storage
+    await verify_state(env, storage)
+    local = await read_stopped(config, env, storage)
+    if local is None:
+        raise ConfigError(
+            f"restore: {config.data_dir} belongs to a cluster of several members, and restore on start is for a single "
+            "node: remove the restore option"
+        )
+    origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
+    record = await fence.read_record(local.cluster_id, storage.log_bounds.hard_state.term)
+    with reporting_errors(fence):
+        survey, standing = await compare(fence.store, local)
+        is_latest = record is not None and record.claim == max(survey.claims, default="") and not standing.is_outdated
+        if record is not None and is_latest and record.site == fence.describe_site():
+            fence.continue_claim(record, survey.claims[record.claim])
+            return storage
+        decide = partial(_must_restore, config, fence, local, origin=origin, is_covered=record is not None)
+        # Only a comparison after the claim is final. The first one keeps a hopeless start from fencing anybody.
+        if not decide(survey, standing):
+            is_new = origin is not None and local.is_restored and local.history is None
+            await fence.make_claim(survey, origin.first_revision if origin and is_new else local.highest)
+            survey, standing = await compare(fence.store, local)
+            if not decide(survey, standing):
+                fence.must_write = True
+                return storage
+    log.log(
+        logging.WARNING if standing.is_outdated else logging.INFO,
+        "%s is restored from %s, and its old files move to %s",
+        config.data_dir,
+        fence.store.url,
+        config.data_dir / PREVIOUS_DIRECTORY,
+    )
+    set_aside = partial(set_data_aside, env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
+    return await env.offload.run_sync(set_aside)
+
+
+def _must_restore(
+    config: Config,
+    fence: Fence,
+    local: LocalData,
+    survey: Survey,
+    standing: Standing,
+    *,
+    origin: Origin | None,
+    is_covered: bool,
+) -> bool:
+    """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
+    url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
+    stored, pending = survey.last_writes().get(local.cluster_id[:8], -1), find_pending(survey)
+    is_outdated = standing.is_outdated or bool(timeline and pending and pending.name > timeline.name)
+    is_idle = bool(timeline and not (timeline.counts_as_write or local.is_restored))
+    is_idle = is_idle and timeline is not None and local.last_write <= timeline.floor
+    is_stored = standing.is_backed_up if standing.is_outdated else stored >= local.last_write
+    has_successor = bool(timeline) and any(
+        timeline and floor > timeline.floor for path, floor in survey.claims.items() if path != fence.claim
+    )
+    is_replaceable = is_idle or (is_covered and stored >= 0) or (is_stored and has_successor and not local.is_restored)
+    if is_outdated or (found and is_replaceable):
+        subject = describe_outdated(config, fence.store) if is_outdated else f"{config.data_dir} must be restored"
+        if not (is_covered or is_idle or is_stored):
+            raise ConfigError(f"restore: {subject}, and it may have writes that they lack. {REMEDY}")
+        if len(found) > 1:
+            raise ConfigError(
+                f"restore: {subject}, and the backups belong to {len(found)} clusters, of which you must restore one "
+                f"by name. {REMEDY}"
+            )
+        return True
+    if has_skipped_restore(survey, local):
+        raise ConfigError(
+            f"restore: {url} is not restored, because a program without restore on start has written to "
+            f"{config.data_dir} first: give all programs the same settings. {REMEDY}"
+        )
+    has_conflict = timeline is not None and bool(conflicts(survey, timeline))
+    if has_conflict or (local.is_restored and origin is not None and has_source_continued(survey, local, origin)):
+        raise ConfigError(
+            f"restore: another cluster has stored writes in {url} that {config.data_dir} lacks, so a later start "
+            f"could not choose. {REMEDY}"
+        )
+    return False
+
+
+async def restore_directory(config: Config, env: Env, storage: Storage, fence: Fence) -> InitialState | None:
+    """Return the latest state for an empty *storage*, once the earlier instances have stopped serving.
+
+    Raises:
+        ConfigError: the backups are damaged or forbidden, or have a conflict.
+        BackupUnavailable: the storage is down.
+    """
+    state = None
+    if storage.cluster_info is None:
+        with reporting_errors(fence):
+            survey = await survey_prefix(fence.store)
+            if not fence.claim:
+                plan_start(survey)  # A start that fails anyway must fence nobody.
+                survey = await fence.make_claim(survey)
+            state, origin = await continue_latest(config, env, fence.store, survey, fence.floor)
+        await env.offload.run_sync(
+            partial(save_origin, config.data_dir, replace(origin, latest_of=str(fence.store.url)))
+        )
+        # A pending timeline would become the head, and take back what this one lets clients read.
+        pending = find_pending(survey)
+        fence.must_write = bool(pending and pending.fork and (pending.fork.index, pending.fork.stamp) != state.position)
+        fence.is_covered = True
+    await fence.wait_for_takeover()
+    return state
