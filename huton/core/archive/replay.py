@@ -37,11 +37,14 @@ def replay_archive(
     new_storage: Callable[[], AbstractContextManager[Storage]],
     index: int,
     time_ms: int | None = None,
+    *,
+    list_again: Callable[[], Catalog] | None = None,
 ) -> Iterator[Replay]:
     """Provide the state after the entry *index*, and after all further entries up to the time *time_ms*.
 
     Args:
         new_storage: creates an empty storage, and removes it afterwards.
+        list_again: returns the current catalog. A running node may have merged the segments of *catalog*.
 
     Raises:
         CorruptRecord: an object is missing or damaged. The message names the last good time.
@@ -57,7 +60,7 @@ def replay_archive(
                 problem = problem or _describe(base, error)
                 continue  # The previous base may lead to the same state.
             try:
-                replay.advance(catalog, open_object, index, time_ms)
+                replay.advance(catalog, open_object, index, time_ms, list_again or (lambda: catalog))
             except CorruptRecord as error:
                 later = [each for each in catalog.bases if each.last > max(index, replay.applied.index)]
                 raise CorruptRecord(
@@ -133,7 +136,14 @@ class Replay:
             written_ns=self.time_ms * 10**6,
         )
 
-    def advance(self, catalog: Catalog, open_object: OpenObject, index: int, time_ms: int | None) -> None:
+    def advance(
+        self,
+        catalog: Catalog,
+        open_object: OpenObject,
+        index: int,
+        time_ms: int | None,
+        list_again: Callable[[], Catalog],
+    ) -> None:
         """Apply entries as ``replay_archive`` describes.
 
         Raises:
@@ -148,6 +158,9 @@ class Replay:
             try:
                 segment, header, entries = self._read_next(catalog, open_object)
             except CorruptRecord:
+                tried, catalog = {each.path for each in catalog.containing(applied.index + 1)}, list_again()
+                if any(each.path not in tried for each in catalog.containing(applied.index + 1)):
+                    continue
                 if time_ms == self.time_ms:
                     return  # The last good time is always restorable, even if more entries have that millisecond.
                 raise
