@@ -23,6 +23,7 @@ from benchmarks.embedded import format_embedded, measure_embedded
 from benchmarks.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
 from benchmarks.reads import format_reads, measure_reads
 from benchmarks.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases
+from benchmarks.restore_on_start import measure_restore_on_start
 from benchmarks.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
 from benchmarks.transactions import measure_transactions
 from benchmarks.watch import measure_watches
@@ -321,6 +322,23 @@ def writers(rounds: int, processes: tuple[int, ...], sync_ms: float, directory: 
         if sync_ms:
             slow_down_syncs(work_dir, sync_ms)
         for line in measure_writers(work_dir, processes, rounds):
+            click.echo(line)
+
+
+@main.command(epilog="\b\nRequires obstore:\n  pip install -e '.[s3]'")
+@click.option("--storage-ms", type=click.FloatRange(0), default=30, show_default=True, help="Delay of each S3 request.")
+@seconds_option(default=60, help="How long requests are counted.")
+@click.option(
+    "--replayed", type=click.IntRange(2), default=200_000, show_default=True, help="Writes that a start replays."
+)
+@directory_option
+def restore_on_start(storage_ms: float, seconds: float, replayed: int, directory: Path | None) -> None:
+    """Measure the writes, the requests and the start of a node with restore on start.
+
+    Its storage is a directory, or an S3 server in memory that delays each request.
+    """
+    with _work_directory(directory) as work_dir:
+        for line in measure_restore_on_start(work_dir, storage_ms, seconds, replayed):
             click.echo(line)
 
 
