@@ -67,6 +67,7 @@ class FaultyProxy(ThreadingHTTPServer):
         fault: takes the request line, and may block. If it returns true, the request is refused with an error that
             quotes its headers, as S3 does for a wrong signature.
         status: the status of such an error.
+        loses_reply: takes the request line. If it returns true, the request takes effect, but gets no reply.
     """
 
     def __init__(self, upstream: str) -> None:
@@ -74,6 +75,7 @@ class FaultyProxy(ThreadingHTTPServer):
         self.upstream = upstream.removeprefix("http://")
         self.endpoint = f"http://127.0.0.1:{self.server_port}"
         self.fault: Callable[[str], object] = lambda _: False
+        self.loses_reply: Callable[[str], object] = lambda _: False
         self.status = 403
         self.hanging, self.released = threading.Event(), threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -105,6 +107,8 @@ class _Forwarder(BaseHTTPRequestHandler):
                 upstream.request(self.command, self.path, body, dict(self.headers))
                 reply = upstream.getresponse()
                 status, headers, body = reply.status, reply.getheaders(), reply.read()
+                if self.server.loses_reply(self.requestline):
+                    return
             self.send_response_only(status)
             for name, value in headers:
                 if name != "Transfer-Encoding":

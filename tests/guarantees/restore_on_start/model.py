@@ -1,13 +1,14 @@
-"""What restore on start promises, as a model of one deployment. It observes only the public API and the commands."""
+"""What restore on start promises, as a model of one deployment. It observes only the public API and the commands.
+
+Every acknowledged write is restorable at every instant. ``tests.guarantees.fencing`` checks that for concurrent calls.
+"""
 
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import tarfile
 from contextlib import suppress
-from datetime import datetime
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -32,13 +33,14 @@ KEEP = 2
 DAY_S = 86_400
 PATIENCE_S = 90
 DATA_SUFFIXES = (".base", ".segment", ".backup")
+UNAVAILABLE = (huton.NoLeader, huton.OutcomeUnknown)
 
 STEPS = {}
 """The weight of each event in the life of a deployment, by the name of its method."""
 
 
 class Setup(NamedTuple):
-    """*origin* is "empty", "fleet", or a release whose prefix the deployment inherits."""
+    """*origin* is "empty", "fleet", or a release whose prefix is inherited. Only fleets use *log_interval*."""
 
     storage: str = "s3"
     log_interval: int | None = 1
@@ -108,13 +110,12 @@ class Deployment:
 
     Attributes:
         machine: that of the current instance.
-        states: what a restore may yield: the last state that huton called safe, and all later ones.
+        states: what a restore may yield: the last acknowledged state, and that of a write in flight. The writes of a
+            fleet count only once it has no lag.
         deadlines: when the TTL and the delay that were written with a key end.
         highest: the last number of each kind that was issued.
         moments: times at which the state was safe, each with that state.
-        gaps: the start and end of each period whose writes only a full backup has, because their segments failed.
-        retired: former machines that have no write that the backups lack.
-        crashed, copies: former machines that may have such writes, and copies of stopped machines' disks.
+        retired, crashed, copies: former machines that have stopped or crashed, and copies of stopped machines' disks.
         exempt, protected: the objects that retention need not delete, and those that it must not.
     """
 
@@ -135,7 +136,7 @@ class Deployment:
             "backup_log_interval": setup.log_interval,
         }
         self.machine, self.states, self.key_count = Machine(self.world), [State()], 0
-        self.deadlines, self.highest, self.moments, self.retired, self.gaps = {}, {}, [], [], []
+        self.deadlines, self.highest, self.moments, self.retired = {}, {}, [], []
         self.exempt, self.protected, self.crashed, self.copies = set(), set(), [], []
         self.has_had_failures = False
 
@@ -171,10 +172,7 @@ class Deployment:
             await self.check_deadlines(node)
             status = await self.machine.backup_status()
             assert self.has_had_failures or not (status.error or status.log_error), f"backups work: {status}"
-            if status.log_lag == 0:
-                self.mark_safe()
-        has_archive = self.setup.log_interval and any(key.startswith("key") for key in self.states[0].keys)
-        if has_archive and len(self.states) == 1:
+        if any(key.startswith("key") for key in self.states[0].keys) and len(self.states) == 1:
             self.moments.append((self.world.time() + 0.02, self.states[0]))
             await trio.sleep(0.04)
 
@@ -222,7 +220,7 @@ class Deployment:
     async def start(self):
         if self.machine.node is None:
             await self.machine.start(**self.settings)
-            await self.expect(self.machine, self.states, "a start has the safe writes")
+            self.states = [await self.expect(self.machine, self.states, "a start has each acknowledged write")]
         return self.machine.node
 
     async def start_another(self):
@@ -232,7 +230,7 @@ class Deployment:
 
     @step(8)
     async def write(self, node=None):
-        node, state = node or await self.start(), self.states[-1]
+        is_protected, node, state = node is None, node or await self.start(), self.states[-1]
         self.key_count += 1
         key = f"key{self.key_count}"
         if self.random.random() < 0.5:
@@ -242,36 +240,32 @@ class Deployment:
         self.states.append(state._replace(keys=state.keys | {key}))
         # The ids of clients' sessions are revisions too.
         self.check_number("revision", await node.bucket("keys").set(key, b""))
+        if is_protected:
+            self.mark_safe()
 
     @step(6)
     async def take_numbers(self, node=None):
-        node, state = node or await self.start(), self.states[-1]
+        is_protected, node, state = node is None, node or await self.start(), self.states[-1]
         async with node.lock(str(self.highest)) as held:
             self.check_number("fencing token", held.fence)
         self.states.append(state._replace(jobs=state.jobs + 1))
         self.check_number("job id", await node.queue("jobs").put(b""))
+        if is_protected:
+            self.mark_safe()
 
     @step(4)
     async def wait(self):
         await trio.sleep(self.random.choice([0.3, 1.5, 5]))
 
-    @step(3)
-    async def wait_for_backup(self, machine=None):
-        """Return as soon as the lag is zero."""
-        machine = machine or self.machine
+    async def wait_for_backup(self, member):
+        """Return as soon as the lag of a fleet's *member* is zero."""
 
         async def has_no_lag():
-            return (await machine.backup_status()).log_lag == 0
+            return (await member.backup_status()).log_lag == 0
 
-        if self.setup.log_interval and machine.node:
+        if self.setup.log_interval:
             await eventually(has_no_lag, "the lag returns to zero")
             self.mark_safe()
-
-    async def make_safe(self):
-        if not self.setup.log_interval:
-            await self.stop()
-        await self.start()
-        await self.wait_for_backup()
 
     # ------------------------------------------------------------------ stops and crashes
 
@@ -280,11 +274,10 @@ class Deployment:
         if self.machine.node:
             failure = await self.machine.stop()
             assert failure is None, f"a stop succeeds: {failure}"
-            self.mark_safe()
 
     async def lose_disk(self):
         self.machine = await self.start_another()
-        self.states = [await self.expect(self.machine, self.states, "safe writes survive")]
+        self.states = [await self.expect(self.machine, self.states, "acknowledged writes survive")]
 
     @step(5)
     async def replace(self):
@@ -295,10 +288,9 @@ class Deployment:
         await self.lose_disk()
 
     async def kill(self):
-        """The node loses the storage before or during its stop. It must not report success unless all is safe."""
+        """The node loses the storage before or during its stop."""
         if self.machine.node:
-            if await self.machine.kill(self.random.choice([0, 0, self.random.randrange(12)])) is None:
-                self.mark_safe()
+            await self.machine.kill(self.random.choice([0, 0, self.random.randrange(12)]))
             self.has_had_failures = True
 
     @step(4)
@@ -321,20 +313,20 @@ class Deployment:
         machine, is_full = self.machine, self.random.random() < 0.5
         if is_full:
             machine.free_bytes = self.random.choice([0, 1 << 20])
-        await machine.start(until_ready=False, **self.settings)
-        if pause := self.random.choice([0, 0, 0.002, 1]):
-            await trio.sleep(pause)
-        failure = await machine.stop()
+        try:
+            await machine.start(until_ready=False, **self.settings)
+            if pause := self.random.choice([0, 0, 0.002, 1]):
+                await trio.sleep(pause)
+            failure = await machine.stop()
+        except huton.HutonError as error:
+            failure = error
         assert failure is None or is_full, f"an early stop succeeds if the disk has space: {failure}"
-        if failure is None:
-            self.mark_safe()
         machine.repair()
         await self.lose_disk()
 
     @step(2)
-    async def crash_without_lag(self):
+    async def crash_after_write(self):
         await self.random.choice([self.write, self.take_numbers])()
-        await self.wait_for_backup()
         await self.crash()
 
     @step(2)
@@ -343,105 +335,45 @@ class Deployment:
         await self.stop()
         self.machine = Machine(self.world)
         self.machine.requests_left = self.random.randrange(25)
-        with suppress(huton.ConfigError):
+        with suppress(huton.ConfigError, *UNAVAILABLE):
             await self.take_numbers()
             await trio.sleep(1.5)
         await self.kill()
         self.machine.repair()
         await self.random.choice([self.start, self.lose_disk])()
 
-    @step(2)
-    async def terminate(self):
-        """The program gets SIGTERM, may finish a request, and is killed."""
-        await self.write()
-        failure = await self.machine.receive_sigterm(survived := trio.Event())
-        assert failure is None, f"the backup after SIGTERM succeeds: {failure}"
-        if self.setup.log_interval:
-            await self.write()
-        self.mark_safe()
-        if self.random.random() < 0.7:  # Otherwise, other programs continue to use the node.
-            await self.crash()
-        survived.set()
-
-    @step(2)
-    async def close_beside_writer(self):
-        """A script closes while the application writes. The storage may fail or hang, before or after the close."""
-
-        async def disturb():
-            self.has_had_failures = True
-            setattr(machine, *self.random.choice([("failure_rate", 1), ("latency_s", 25)]))
-
-        async def write_without_delay():
-            for _ in range(3):
-                started_at = trio.current_time()
-                await self.write()
-                assert trio.current_time() - started_at < 2.5, "a close does not stall another program"
-
-        await self.write()
-        await self.random.choice([self.wait_for_backup, self.write])()
-        machine, survived, outage = self.machine, trio.Event(), self.random.choice(["before", "after", None])
-        if outage == "before":
-            await disturb()
-        acknowledged = self.states[-1]
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(write_without_delay)
-            failure = await machine.close_program(survived)
-        assert failure is None or outage == "before", f"the backup of a close succeeds: {failure}"
-        if failure is None:
-            del self.states[: self.states.index(acknowledged)]
-        if outage == "after":
-            await disturb()
-        await write_without_delay()
-        if self.setup.log_interval and not outage:  # The container may have ended with the script.
-            self.mark_safe()
-        if self.random.random() < 0.5:
-            machine.latency_s = 0
-            await self.crash()
-        survived.set()
-        machine.repair()
-        await trio.sleep(30 * bool(outage))
-
     @step(1)
     async def close_often(self):
-        """Scripts write and close, beside an application or alone."""
-        is_alone = self.random.random() < 0.5
         for _ in range(2 * KEEP + 4):
             await self.write()
-            if is_alone:
-                await self.stop()
-            else:
-                failure = await self.machine.close_program(survived := trio.Event())
-                assert failure is None, f"the backup of a close succeeds: {failure}"
-                self.mark_safe()
-                survived.set()
+            await self.stop()
         self.check_retention()
 
     @step(2)
     async def fail_storage(self):
+        """An outage is like a lost quorum. A write with an unknown outcome may commit once the storage returns."""
+
         async def has_no_error():
             return not (await self.machine.backup_status()).log_error
 
+        async def commits():
+            with suppress(*UNAVAILABLE):
+                return await self.machine.node.bucket("b").set("k", b"")
+
         await self.start()
         self.machine.failure_rate, self.has_had_failures = self.random.choice([0.2, 0.5, 1]), True
-        for _ in range(3):
-            await self.write()
-            await self.wait()
-            await self.check()
+        with suppress(*UNAVAILABLE):
+            for _ in range(3):
+                await self.write()
+                await self.wait()
         if self.random.random() < 0.5:
-            before = self.world.objects().keys()
-            if await self.machine.stop() is None:
-                self.mark_safe()
-            if any(name.endswith(".backup") for name in self.world.objects().keys() - before):
-                self.gaps.append((self.end_of_archive(), self.world.time()))
+            await self.machine.stop()
             await self.lose_disk()
         else:
             self.machine.repair()
-            await self.wait_for_backup()
+            await eventually(commits, "a node continues when the storage returns")
+            self.states = [await self.expect(self.machine, self.states, "acknowledged writes survive")]
             await eventually(has_no_error, "the error ends with its cause")
-
-    def end_of_archive(self):
-        times = re.findall(r"-([^-]+Z)\.(?:segment|base)", " ".join(self.world.objects()))
-        return max((datetime.fromisoformat(each).timestamp() for each in times), default=0)
 
     @step(1)
     async def start_with_failing_storage(self):
@@ -468,17 +400,23 @@ class Deployment:
 
     @step(2)
     async def overlap_with_reader(self):
-        """A deployment fails, and displaces nobody."""
+        """A job that only reads starts beside the application, which continues after it."""
+
+        async def has_resumed():
+            with suppress(*UNAVAILABLE):
+                return await self.expect(self.machine, self.states, "a fenced instance resumes with its data")
+
         await self.start()
         reader = await self.start_another()
-        await self.expect(reader, self.states, "safe writes survive")
-        await self.write()
+        await self.expect(reader, self.states, "acknowledged writes survive")
         await self.wait()
-        await self.random.choice([reader.stop, reader.kill])()
+        await reader.stop()
+        await eventually(has_resumed, "a fenced instance resumes after a reader")
+        await self.write()
 
     @step(3)
     async def overlap_with_idle_predecessor(self):
-        await self.make_safe()
+        await self.start()
         self.retired.append(predecessor := self.machine)
         await self.lose_disk()
         for event in self.random.sample([self.wait, self.write, self.wait], 2):
@@ -496,6 +434,7 @@ class Deployment:
         await self.machine.start()
         await (read_state if is_new else self.write)(self.machine.node)
         await self.machine.stop()
+        self.states = self.states[-1:]
         await self.start()
 
     @step(2)
@@ -539,42 +478,34 @@ class Deployment:
             nursery.start_soon(try_start)
             nursery.start_soon(try_start)
         assert started, "one of two simultaneous restores succeeds"
-        assert len(started) == 1 or self.setup.storage not in ("s3", "odd-s3"), "one of two simultaneous restores fails"
-        self.machine = self.random.choice(started)
+        serving = []
+        for machine in started:
+            with suppress(huton.Fenced):
+                await self.expect(machine, self.states, "a start has each acknowledged write")
+                serving.append(machine)
+        assert len(serving) == 1, "one of two simultaneous starts serves"
+        (self.machine,) = serving
         for other in started:
-            await self.expect(other, self.states, "a start has the safe writes")
             if other is not self.machine:
                 await other.stop()
 
     @step(1)
     async def write_on_two_instances(self):
-        """huton must not choose between two histories. The operator does."""
-
-        async def is_reported():
-            statuses = [await each.backup_status() for each in pair]
-            return any((status.log_error and status.log_lag) or status.error for status in statuses)
-
-        await self.make_safe()
-        pair, revisions = self.random.sample([self.machine, await self.start_another()], 2), set()
-        for machine in pair:
-            revisions.add(await machine.node.bucket("keys").set(machine.name, b""))
-            await self.wait()
-        assert len(revisions) == 2, "two instances issue different revisions"
-        self.check_number("revision", max(revisions))
-        if self.setup.log_interval or self.setup.interval < DAY_S:
-            await eventually(is_reported, "a node reports a conflict")
-        for machine in pair:
-            await machine.stop()
-        with suppress(huton.ConfigError):
-            await self.start_another()
-            raise AssertionError("a conflict blocks the start")
-        assert await self.restore_and_verify() is None, "a conflict blocks a restore"
-        await self.roll_back(may_crash=False)
+        await self.write()
+        self.crashed.append(predecessor := self.machine)
+        await self.lose_disk()
+        await self.random.choice([self.write, self.wait])()
+        with suppress(huton.Fenced, huton.OutcomeUnknown):
+            await predecessor.node.bucket("keys").set("late", b"")
+            raise AssertionError("a fenced instance acknowledges no write")
+        await predecessor.stop()
+        await self.write()
+        assert await self.restore_and_verify() == self.states[-1], "a late segment is no conflict"
 
     # ------------------------------------------------------------------ old disks
 
     async def start_old_disk(self, machine, *, may_refuse):
-        """Return whether the node has started. It must then have the safe writes."""
+        """Return whether the node has started. It must then have each acknowledged write."""
         try:
             await machine.start(**self.settings)
         except huton.ConfigError as error:
@@ -614,7 +545,7 @@ class Deployment:
         await self.crash()
         await self.write()
         await self.stop()
-        if await self.start_old_disk(machine := self.crashed.pop(self.pick(self.crashed)), may_refuse=True):
+        if await self.start_old_disk(machine := self.crashed.pop(self.pick(self.crashed)), may_refuse=False):
             await self.continue_on(machine)
 
     @step(1)
@@ -622,7 +553,7 @@ class Deployment:
         await self.start()
         await self.stop()
         shutil.copytree(self.machine.disk, (copy := Machine(self.world)).disk)
-        self.copies.append((copy, self.world.time()))
+        self.copies.append(copy)
 
     @step(3)
     async def start_from_copy(self):
@@ -630,11 +561,8 @@ class Deployment:
             await self.copy_disk()
         await self.random.choice([self.write, self.take_numbers, self.start])()
         await self.stop()
-        copy, copied_at = self.random.choice(self.copies)
-        shutil.copytree(copy.disk, (machine := Machine(self.world)).disk)
-        # Once the retention has deleted the copy's last backup, nothing shows that its writes were continued.
-        may_be_pruned = self.setup.interval < DAY_S or not self.setup.log_interval or self.gaps
-        if await self.start_old_disk(machine, may_refuse=may_be_pruned or self.world.time() - copied_at > DAY_S):
+        shutil.copytree(self.random.choice(self.copies).disk, (machine := Machine(self.world)).disk)
+        if await self.start_old_disk(machine, may_refuse=False):
             await self.continue_on(machine)
 
     def pick(self, items):
@@ -708,7 +636,6 @@ class Deployment:
         self.deadlines = {}
         self.exempt_objects()
         await self.random.choice([self.start, self.write])()
-        await self.wait_for_backup()
 
     # ------------------------------------------------------------------ the operator
 
@@ -745,21 +672,16 @@ class Deployment:
     @step(1)
     async def restore_beside(self):
         await self.write()
-        await self.make_safe()
         state = await self.restore_and_verify()
-        assert state == self.states[-1], f"without lag, a restore has every write: {state}"
+        assert state == self.states[-1], f"a restore has every write: {state}"
 
     @step(3)
     async def restore_moment(self):
         if self.moments:
             moment, expected = self.random.choice(self.moments)
-            is_lagging = self.machine.node and (await self.machine.backup_status()).log_lag
             machine, state = await self.restore("", "--at", f"{moment:.3f}")
-            if is_lagging and "no continuous backup covers" in state:  # A full backup can be ahead of the archive.
-                await self.wait_for_backup()
-                machine, state = await self.restore("", "--at", f"{moment:.3f}")
             is_kept = self.world.time() - moment < KEEP * self.setup.interval
-            if isinstance(state, State) or (is_kept and not any(start < moment < end for start, end in self.gaps)):
+            if isinstance(state, State) or is_kept:
                 assert state == expected, f"a moment restores: {moment:.3f} has {state}, expected {expected}"
                 return machine, state
         return None
@@ -775,18 +697,15 @@ class Deployment:
             path.write_bytes(content)
 
     @step(2)
-    async def roll_back(self, may_crash=True):
-        if may_crash:
-            await self.take_numbers()
-            await self.stop()
+    async def roll_back(self):
+        await self.take_numbers()
+        await self.stop()
         restored = await self.restore_moment() if self.random.random() < 0.5 else None
         self.machine, state = restored or await self.restore_listed()
-        self.states.append(state)
+        self.states = [state]
         self.deadlines = {}  # An explicit restore keeps the remaining times.
         names = self.exempt_objects()
         await self.random.choice([self.start, self.take_numbers])()
-        if may_crash and self.random.random() < 0.3:
+        self.protected |= names
+        if self.random.random() < 0.3:
             await self.crash()
-        else:
-            await self.make_safe()
-            self.protected |= names

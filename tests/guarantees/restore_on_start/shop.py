@@ -34,7 +34,6 @@ def place(order):
 ROUTES = {
     "place": place,
     "keys": lambda bucket: [key.decode() for key in tasks.node.bucket(bucket).keys()],  # noqa: SIM118  # not a dict
-    "lag": lambda: tasks.node.metrics().backups.log_lag,
 }
 
 

@@ -5,6 +5,7 @@ Only the clock, the threads, the network and obstore's client are replaced. Data
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import pkgutil
@@ -16,6 +17,7 @@ from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from functools import partial
 from importlib import import_module
+from math import ceil
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
@@ -43,7 +45,12 @@ current_machine = ContextVar("current_machine")
 
 
 class World:
-    """The backups are the files in ``self.backups``, whether ``self.target`` is that directory or ``URL``."""
+    """The backups are the files in ``self.backups``, whether ``self.target`` is that directory or ``URL``.
+
+    Attributes:
+        in_flight: the uploads and deletions that have failed for their senders, and may yet take effect.
+        on_change: called with a description of each change of the objects, after it.
+    """
 
     def __init__(self, root, seed, storage, epoch):
         self.root, self.random, self.storage, self.epoch = root, Random(seed), storage, epoch
@@ -52,6 +59,13 @@ class World:
         self.target = self.backups if storage == "directory" else URL
         self.clock = trio.testing.MockClock(autojump_threshold=0)
         self.machines, self.listeners = [], {}
+        self.in_flight, self.on_change = [], lambda _: None
+
+    def deliver(self, share=1):
+        """Let a *share* of the requests in flight take effect, in any order."""
+        self.random.shuffle(self.in_flight)
+        for _ in range(ceil(share * len(self.in_flight))):
+            self.in_flight.pop()()
 
     def time(self):
         return self.epoch + self.clock.current_time()
@@ -103,8 +117,16 @@ class World:
 
     async def _use_directory(self, function, **_):
         await trio.sleep(current_machine.get().latency_s + self.random.uniform(0, 0.004))
-        with self._unmounted() if current_machine.get().next_request_fails() else nullcontext():
-            return function()
+        machine = current_machine.get()
+        fails = machine.next_request_fails()
+        loses_reply = fails and machine.requests_left >= 0 and self.random.random() < 0.5
+        with self._unmounted() if fails and not loses_reply else nullcontext():
+            result = function()
+        if (name := getattr(function, "func", function).__name__) in ("write", "remove", "create"):
+            self.on_change(f"{machine.name}: {name}")
+        if loses_reply:
+            raise OSError(errno.EIO, "Input/output error")
+        return result
 
     @contextmanager
     def _unmounted(self):
@@ -127,7 +149,8 @@ class Machine:
     Attributes:
         requests: the number of requests to object storage, by kind.
         requests_left: after this many more requests, the machine no longer reaches the backups.
-        failure_rate: the fraction of requests that fail before then.
+        failure_rate: the fraction of requests that fail before then. Half of them take effect.
+        delay_rate: the fraction of uploads and deletions in object storage that fail, but stay in flight.
         latency_s: the additional time that each request takes.
         free_bytes: the free space that the disk reports.
     """
@@ -141,6 +164,7 @@ class Machine:
 
     def repair(self):
         self.requests_left, self.failure_rate, self.latency_s, self.free_bytes = float("inf"), 0, 0, DISK_BYTES
+        self.delay_rate = 0
 
     def next_request_fails(self):
         self.requests_left -= 1
@@ -149,7 +173,7 @@ class Machine:
     async def start(self, *, until_ready=True, **settings):
         async def run(task_status):
             current_machine.set(self)
-            settings.update(shared=False, handle_sigterm=False)
+            settings.update(shared=False)
             if until_ready:
                 opening = huton.open(self.disk, **settings)
             else:
@@ -184,16 +208,6 @@ class Machine:
         failure = await self.stop()
         self.repair()
         return failure
-
-    async def receive_sigterm(self, survived):
-        """Do what the handler of SIGTERM does, and return the reason for a failure."""
-        current_machine.set(self)
-        return await self.node._backend.core.prepare_for_kill(survived)
-
-    async def close_program(self, survived):
-        """Do what a program does that closes a shared directory beside others. Return the reason for a failure."""
-        current_machine.set(self)
-        return await self.node._backend.core.prepare_for_close(survived)
 
     async def backup_status(self):
         return (await self.node.metrics()).backups
@@ -266,8 +280,28 @@ class Bucket:
             form = "{}" if self._world.storage == "odd-s3" else '"{}"'
             if mode not in (None, {"e_tag": form.format(zlib.crc32(file.read_bytes()))} if file.exists() else "create"):
                 raise PreconditionError
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(content if isinstance(content, bytes) else b"".join(content))
+            self._change(file, content if isinstance(content, bytes) else b"".join(content))
+
+    def _change(self, file, content):
+        def take_effect():
+            if content is not None:
+                file.parent.mkdir(parents=True, exist_ok=True)
+                file.write_bytes(content)
+            elif file.exists():
+                file.unlink()
+                for folder in file.parents:
+                    if folder == world.backups or any(folder.iterdir()):
+                        break
+                    folder.rmdir()
+            world.on_change(
+                f"{machine.name}: {'delete' if content is None else 'put'} {file.relative_to(world.backups)}"
+            )
+
+        world, machine = self._world, current_machine.get()
+        if machine.delay_rate and world.random.random() < machine.delay_rate:
+            world.in_flight.append(take_effect)
+            raise OSError("kind: Timeout")
+        take_effect()
 
     def head(self, path):
         return {"size": len(self.get_range(path))}
@@ -282,11 +316,7 @@ class Bucket:
 
     def delete(self, path):
         with self._request("delete", path) as file:
-            file.unlink()
-            for folder in file.parents:
-                if folder == self._world.backups or any(folder.iterdir()):
-                    break
-                folder.rmdir()
+            self._change(file, None)
 
 
 class PreconditionError(Exception):

@@ -30,7 +30,7 @@ import attrs
 import trio
 
 import huton
-from huton._api import embedded, sigterm
+from huton._api import embedded
 from huton._runtime import object_store
 from huton._runtime.backend.remote import open as remote_open
 from huton._runtime.eventloop import poller, slices
@@ -40,7 +40,6 @@ from huton._runtime.shared import config as shared_config
 from huton._runtime.shared import directory, node_log
 from huton._server.shared import process as node_process
 from huton._server.shared import watchdog
-from huton.config import make_directory_config
 from huton.testing.real_nodes.host import _skip_task
 from tests.guarantees.restore_on_start.world import Clock, Machine, World, current_machine, run_in_thread
 from tests.guarantees.shared_directory.processes import Kernel, Process, current_process, in_loop, wait_readable
@@ -84,8 +83,8 @@ class Host(World):
         return self.kernel.find(directory.SharedDirectory(self.data).owner_pid())
 
     def open(self, path=None, **settings):
-        """Like ``huton.open``, in the calling process. ``back_up_on_sigterm`` stands in for the signal handler."""
-        return huton.open(path or self.data, handle_sigterm=False, **settings)
+        """Like ``huton.open``, in the calling process."""
+        return huton.open(path or self.data, **settings)
 
     def start(self, main, *args, service="", environ=()):
         """Start a program that runs ``await main(*args)``."""
@@ -113,11 +112,6 @@ class Host(World):
         while self.owner is None or self.owner.config.log_entries_kept != 5000 + deployer.pid:
             await trio.sleep(0.01)
 
-    async def back_up_on_sigterm(self, **settings):
-        """Do what huton's handler of SIGTERM does in a program that has opened the directory with *settings*."""
-        entry = sigterm._Entry(None, make_directory_config(self.data, settings), None)
-        await run_in_thread(sigterm._back_up, entry, False)
-
     def run(self, main):
         """Return the result of ``await main()``, which runs as a program. Then kill all processes."""
 
@@ -130,7 +124,7 @@ class Host(World):
 
         async def run_kernel():
             current_machine.set(self.machine)
-            with self.kernel.replacing_system(self._patch), self._routing_log():
+            with self.kernel.replacing_system(self.patch), self._routing_log():
                 return await self.kernel.run(partial(Program, self.kernel), run_main)
 
         gc.disable()  # When the collector runs, and with it the finalizers, depends on all earlier tests.
@@ -150,8 +144,8 @@ class Host(World):
 
         handler, loggers = logging.Handler(), [logging.getLogger("huton"), logging.getLogger("huton.owner")]
         handler.emit, levels = emit, [each.level for each in loggers]
-        self._patch.setattr(loggers[0], "handlers", [handler])
-        self._patch.setattr(loggers[0], "propagate", False)
+        self.patch.setattr(loggers[0], "handlers", [handler])
+        self.patch.setattr(loggers[0], "propagate", False)
         try:
             yield
         finally:
@@ -161,13 +155,12 @@ class Host(World):
     def _replace_system(self, patch):
         network = system._TcpNetwork
         super()._replace_system(patch)
-        self._patch, clock, poll = patch, Clock(self), poller._EpollPoller.poll
+        self.patch, clock, poll = patch, Clock(self), poller._EpollPoller.poll
         patch.setattr(system, "_TcpNetwork", network)  # Its poller serves the Unix sockets too.
         patch.setattr(poller._EpollPoller, "poll", lambda self, wait_s=0: poll(self))
         for module in (direct_reads, mapped_reader):
             patch.setattr(module, "boot_clock_ns", clock.now)
-        for module in (slices, sigterm):
-            patch.setattr(module, "time", Replaced(time, monotonic=lambda: self.now))
+        patch.setattr(slices, "time", Replaced(time, monotonic=lambda: self.now))
         patch.setattr(slices, "thread_time", lambda: self.now)
         patch.setattr(embedded, "serve_inspection_socket", _skip_task)
         patch.setattr(
@@ -179,7 +172,6 @@ class Host(World):
         patch.setattr(shared_config, "os", own_os)
         patch.setattr(node_log, "_readers", OwnReaders())
         patch.setattr(object_store, "_used_by_pids", set())
-        patch.setattr(sigterm, "_connections", [])
 
         patch.setattr(directory, "Process", self._launch)
         patch.setattr(directory, "reap_launched", lambda _: None)

@@ -19,7 +19,7 @@ import trio
 import huton
 from huton._runtime.shared.deployments import SETTLE_S
 from huton.config import restores_on_start
-from tests.guarantees.restore_on_start.world import Machine, current_machine
+from tests.guarantees.fencing.restores import restore_keys
 from tests.guarantees.shared_directory.host import Host, NodeProcess
 from tests.guarantees.shared_directory.workload import ACTIVITIES, Ledger, Workload
 
@@ -33,6 +33,9 @@ PATIENCE_S = 150
 
 MOVE_S = 30
 """Without a fault, a node has moved to other settings, or out of a stopping service, after this time."""
+
+RETRY_S = 10
+"""A node notices within this time that the storage has returned."""
 
 SERVICES = ("web", "worker", "cron")
 
@@ -98,17 +101,15 @@ class Program:
 
     Attributes:
         asked_at, leaving_at: when it was told to stop, and when its block ended.
-        is_protected: whether huton has confirmed its backup after SIGTERM.
-        has_written: whether a write of a key was acknowledged to it.
     """
 
     def __init__(self, model, kind, service):
         self.model, self.kind, self.random = model, kind, Random(model.random.random())
         self.name, (self.settings, self.environ) = f"p{len(model.programs)}", model.draw_settings(kind)
-        self.opened_at = self.asked_at = self.leaving_at = self.sigterm_at = inf
-        self.has_written = self.has_failed_call = self.is_protected = False
+        self.opened_at = self.asked_at = self.leaving_at = inf
+        self.has_failed_call = False
         self.has_left = trio.Event()
-        self._stop, self._scope, self._keys_before_close = trio.Event(), trio.CancelScope(), []
+        self._stop, self._scope = trio.Event(), trio.CancelScope()
         self.process = model.host.start(self._main, service=service, environ=self.environ)
         self.process.latency_s = self.random.choice([0, 0, 0.002])
 
@@ -142,13 +143,6 @@ class Program:
         """Receive SIGTERM, and work for *seconds* more. Then close, or exit without any cleanup, as uvicorn does."""
 
         async def handle():
-            model, keys, count = self.model, list(self.model.ledger.keys), len(self.process.records)
-            if self.has_restore and self.is_open:
-                self.sigterm_at = trio.current_time()
-                await model.host.back_up_on_sigterm(**self.settings)
-                self.is_protected = not self.was_told("the backup after SIGTERM failed", count)
-                if self.is_protected:
-                    model.promise(keys, f"SIGTERM of {self}")
             await trio.sleep(seconds)
             self.random.choice([self.close, self.cancel, self.process.kill])()
 
@@ -156,7 +150,7 @@ class Program:
             self.process.start_soon(handle)
 
     async def _main(self):
-        model, error, count = self.model, None, 0
+        model = self.model
         try:
             with self._scope:
                 async with model.host.open(**self.settings) as node:
@@ -164,18 +158,15 @@ class Program:
                     try:
                         await self._work(Workload(model, self, node))
                     finally:
-                        self.leaving_at, count = trio.current_time(), len(self.process.records)
-                        self._keys_before_close = list(model.ledger.keys)
+                        self.leaving_at = trio.current_time()
                         self.has_left.set()
         except huton.HutonError as caught:
             if self.opened_at == inf and self.is_running:
                 model.check_refusal(self, caught)
                 return
-            if type(caught) is not huton.StorageError or "backup" not in str(caught):
-                raise
-            error = caught
+            raise
         if self.opened_at < inf and self.is_running:
-            model.check_close(self, self._keys_before_close, error, count)
+            model.check_close(self)
 
     async def _work(self, workload):
         assert self.kind != "stranger", f"a program never gets another cluster's data: {self}"
@@ -200,7 +191,7 @@ class Directory:
     """The programs on one data directory, and the machine under them.
 
     Attributes:
-        promised: the keys that huton has said are in the backups.
+        promised: the keys that a node with restore on start has acknowledged. The backups must have them at all times.
         is_restored: whether the disk continues the backups. Until then, programs without restore on start do nothing.
         old_disks: copies of the directory, each with the keys that it has.
         owners: each process that has opened the node, and when.
@@ -218,7 +209,7 @@ class Directory:
         if setup.protection == "restore on start":
             self.settings["restore"] = target
         self.ledger, self.promised, self.is_restored, self.may_be_outdated = Ledger(), set(), True, False
-        self.programs, self.periods, self.old_disks, self.owners, self.warnings, self.checkers = [], [], [], [], [], []
+        self.programs, self.periods, self.old_disks, self.owners, self.warnings = [], [], [], [], []
         self._stepped_at, self._stepped = 0, trio.Event()
 
     async def take(self, steps):
@@ -252,8 +243,6 @@ class Directory:
 
         last = attrs.make_class("Last", ["name", "random"])("the last program", self.random)
         await self.host.start(audit, environ={"AWS_ACCESS_KEY_ID": "first"}).ended.wait()
-        for each in self.checkers:
-            await each.ended.wait()
 
     # ------------------------------------------------------------------ what has happened
 
@@ -295,15 +284,6 @@ class Directory:
         """Return whether there was a period of one of the *kinds* at or after the time *since*."""
         return any(each.kind in kinds and each.end >= since for each in self.periods)
 
-    def _confirmed_no_write(self, since):
-        """Return whether a program has drained in an outage after *since*. No lease's renewal is confirmed then."""
-        return self.setup.log_interval and any(
-            max(since, each.start, program.sigterm_at) <= min(self.now, each.end, program.process.ended_at)
-            for each in self.periods
-            if each.kind == "outage"
-            for program in self.programs
-        )
-
     def _others(self, program, since):
         return [each for each in self.programs if each is not program and each.process.ended_at >= since]
 
@@ -324,16 +304,19 @@ class Directory:
         self.is_restored |= program.has_restore
         return self.is_restored
 
-    def acknowledge(self, program, key):
+    def acknowledge(self, key, since, earlier):
         self.host.kernel.record(key)
-        self.ledger.keys[key], program.has_written = None, True
-        draining = [each for each in self.running if each.is_protected and each.asked_at == inf]
-        if self.setup.log_interval and any(not self.had(each.sigterm_at, "crash", "hang") for each in draining):
-            self.promised.add(key)
+        self.ledger.keys[key] = None
+        # The write has reached one of the nodes that ran since the call began. It covers all earlier ones.
+        nodes = [each for each, _ in self.owners if each.ended_at >= since]
+        if nodes and all(restores_on_start(each.config) for each in nodes):
+            self.promised.update([*earlier, key])
 
     # ------------------------------------------------------------------ promises
 
     def check(self):
+        missing = self.promised and self.promised - restore_keys(self.host)
+        assert not missing, f"every acknowledged write is restorable: a restore lacks {sorted(missing)}"
         for program in self.running:
             if program.is_open:
                 self._check_settings(program)
@@ -349,12 +332,12 @@ class Directory:
 
     def check_failed_call(self, program, since, error):
         self._say("   ", program, repr(error))
-        is_draining = any(each.sigterm_at < inf and each.process.ended_at + 2 >= since for each in self.programs)
         # A new node takes a program that closes before the others have reconnected for the last one, and exits.
         closed_at = [each.asked_at - SETTLE_S for each in self.programs if each.process.ended_at >= since]
         is_excused = (
             self.had(since, "hang")
-            or (self.had(since, "outage") and (is_draining or self.had(min([since, *closed_at]), "crash", "handover")))
+            or ("restore" in self.settings and self.had(since - RETRY_S, "outage"))
+            or (self.had(since, "outage") and self.had(min([since, *closed_at]), "crash", "handover"))
             or (program.kind == "broken" and self.had(since, "crash"))
         )
         if program.kind == "broken" and "credentials_file" in str(error):
@@ -368,9 +351,6 @@ class Directory:
         since = program.process.started_at
         if isinstance(error, huton.NoLeader) or "has not finished" in str(error):
             is_expected = self.had(since, "hang")
-        elif program.kind == "broken" and program.asked_at < inf and "the final backup failed" in str(error):
-            # It has joined a running node, and was stopped before its block began.
-            is_expected = program.has_restore and self.had(since - 2, "outage")
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
@@ -379,11 +359,9 @@ class Directory:
             is_expected = program.has_restore and (self.may_be_outdated or self.had(since - 2, "outage"))
         assert is_expected, f"open fails only with a cause: {program} got {error!r}"
 
-    def check_close(self, program, keys, error, first_record):
-        """*keys* were acknowledged before the close, which has raised *error* or None."""
-        self._say("   ", program, "has closed", repr(error) if error else "")
+    def check_close(self, program):
+        self._say("   ", program, "has closed")
         since = program.leaving_at
-        self._check_backup_at_close(program, keys, error, first_record)
         for time, text in self.warnings:
             if program.opened_at < time < since:
                 assert program.was_told(text[:200]), f"the node's warnings reach each program: {program} lacks {text}"
@@ -394,52 +372,12 @@ class Directory:
         if (
             self.had(program.asked_at, "crash", "handover")
             or self.had(program.opened_at, "hang")
-            or self._confirmed_no_write(program.opened_at)
+            or ("restore" in self.settings and self.had(program.opened_at, "outage"))
             or program.has_failed_call
         ):
             return  # Its lock and its job may last until they expire.
         self.ledger.poppers.discard(program)
         self.ledger.departed.append(program)
-
-    def _check_backup_at_close(self, program, keys, error, first_record):
-        since = program.leaving_at
-        has_failed = error is not None or program.was_told("final backup failed", first_record)
-        has_cause = self.had(since, "outage", "hang") or program.kind == "broken"
-        has_cause |= not program.has_restore and self.had(since, "crash")  # It cannot start the node with its backups.
-        assert has_cause or not has_failed, f"a backup fails only with a cause: {program} {error}"
-        others = self._others(program, since)
-        if error is not None and not self.had(since, "crash", "hang"):
-            stayed = [each for each in others if each.is_running and each.opened_at < since and each.leaving_at == inf]
-            assert not stayed, f"close raises no error while the node continues: {program} {error}"
-        nodes = [each for each, _ in self.owners[-1:] + [each for each in self.owners if each[0].ended_at >= since]]
-        if all(restores_on_start(each.config) for each in nodes):
-            is_promised = program.has_restore or program.has_written
-            if has_failed and program.has_restore and not others and self.host.owner is None:
-                has_failed = error is not None  # Otherwise the node's last attempt must have succeeded.
-            if not program.has_restore and self.had(program.opened_at, "crash", "handover"):
-                is_promised = False  # It may not have learned of the node's settings, and cannot restart it.
-        else:
-            is_told = program.was_told("restore: ignoring") or program.was_told("has no final backup", first_record)
-            is_promised = program.has_restore and not is_told
-        if is_promised and not has_failed:
-            self.promise(keys, f"close of {program}")
-
-    def promise(self, keys, cause):
-        """Check that a restore from the backups of this instant has the *keys*."""
-
-        async def restore(place):
-            current_machine.set(Machine(self.host))
-            settings = {"restore": place / "backups", "backup_dir": place / "backups", "shared": False}
-            async with self.host.open(place / "data", **settings) as node:
-                missing = set(keys) - {key.decode() async for key in node.bucket("keys").keys()}  # noqa: SIM118  # no dict
-                assert not missing, f"a graceful stop loses nothing, or says so: {cause} leaves {sorted(missing)}"
-                checker.kill()
-
-        if not self.promised.issuperset(keys):
-            self.promised.update(keys)
-            place = self.host.root / f"check{len(self.checkers)}"
-            shutil.copytree(self.host.backups, place / "backups")
-            self.checkers.append(checker := self.host.start(restore, place))
 
     def _find_differences(self, program, node):
         """Yield the name of each setting of *program* that the process *node* lacks."""
@@ -465,8 +403,7 @@ class Directory:
             assert restores_on_start(node.config), f"a handover keeps restore on start: {node}"
         for program in self.running:
             had_settings = program.settings.keys() - {"request_timeout"} == set(previous.config.given) - {
-                "request_timeout",
-                "handle_sigterm",
+                "request_timeout"
             } and not set(self._find_differences(program, previous)) - {"storage credentials"}
             if had_settings and program.is_open and max(program.opened_at, opened_at) < self.now - 2:
                 lost = set(self._find_differences(program, node)) - {"storage credentials"}

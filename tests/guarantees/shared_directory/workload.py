@@ -115,8 +115,9 @@ class Workload:
     async def write(self, holding=None):
         if newest := next(reversed(self.ledger.keys), None):
             assert await self.keys.get(newest) is not None, f"no acknowledged write is lost: {newest} is missing"
-        await self.keys.set(key := self.new_name(), b"", holding=holding)
-        self.model.acknowledge(self.program, key)
+        key, since, earlier = f"<{self.new_name()}>", trio.current_time(), list(self.ledger.keys)
+        await self.keys.set(key, b"", holding=holding)
+        self.model.acknowledge(key, since, earlier)
 
     @activity(2)
     async def increment(self):

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import gzip
+import itertools
 import json
 import logging
 import os
 import random
-import re
 import shutil
 import signal
 import subprocess
 import sys
-import time
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any, Final
 
 import pytest
@@ -31,7 +31,6 @@ from huton._runtime.backups import scheduler as backup_scheduler
 from huton._runtime.backups.restore_source import OWNER
 from huton._runtime.backups.target import StoredBackups
 from huton._util.object_url import parse_object_url
-from huton.cli.client.http_client import HttpClient
 from huton.core.archive.lineage import list_backups
 from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.guarantees.mode_parity.other_program import other_program
@@ -136,14 +135,11 @@ def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: b
     assert has_the_data("second", shared=shared, **s3.automatic)
     wait_until(lambda: not list(Path("second").rglob("*.backup")))
     s3.proxy.fault = lambda _: True
-    with pytest.raises(huton.StorageError, match=r"final backup failed.*403"):  # noqa: SIM117
-        with open_node("second", shared=shared, **s3.automatic) as db:
-            value = db.bucket("b").get("k")
-            db.bucket("b").set("other", b"")
-    assert value == LARGE
+    with pytest.raises(huton.ConfigError, match="403"):
+        open_node("second", shared=shared, **s3.automatic)
 
 
-def test_restore_on_start_needs_no_conditional_writes(
+def test_restore_from_the_backup_target_needs_no_conditional_writes(
     s3: Prefix, backup: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_store, "RETRIES_MAX", 0)
@@ -151,7 +147,7 @@ def test_restore_on_start_needs_no_conditional_writes(
     refusals, s3.proxy.status = [True], 501
     s3.proxy.fault = lambda request: request.startswith("PUT") and OWNER in request and refusals and refusals.pop()
 
-    assert has_the_data("data", **s3.automatic)
+    assert has_the_data("data", restore=s3.url_of(OLD_NAME), backup_url=s3.url)
     assert (refusals, OWNER in s3.names()) == ([], True)
 
 
@@ -341,49 +337,101 @@ def test_killed_restore_is_repeated(s3: Prefix, backup: bytes, hung: str) -> Non
     assert has_the_data("data", **s3.automatic)
 
 
-@pytest.mark.parametrize("losses", [1, pytest.param(10, marks=pytest.mark.long)])
-def test_node_under_load_loses_only_unshipped_writes_with_its_disk(s3: Prefix, losses: int) -> None:
-    """The node is killed whenever it reports a lag below two intervals."""
-    (address,) = free_addresses(1)
-    client, options = HttpClient(address, timeout=DEADLINE_S), ("--restore", s3.url, "--backup-url", s3.url)
-    acknowledged: dict[bytes, float] = {}
-    shipped: set[bytes] = set()
+COUNTER: Final = f"""
+import json, sys, threading, time, huton
 
-    def write() -> None:
-        with suppress(huton.HutonError):
-            while True:
-                client.set("b", key := os.urandom(8).hex().encode(), b"")
-                acknowledged[key] = time.monotonic()
+def call(function):
+    try:
+        return str(int(function("invoice")))
+    except huton.RequestError as error:
+        time.sleep(0.1)
+        return type(error).__name__
 
-    def has_shipped_more() -> bool:
-        asked_at, known = time.monotonic(), len(shipped)
-        lag = float(re.search(r"^huton_backup_log_lag_seconds (.*)", client.metrics(), re.MULTILINE)[1])
-        shipped.update([key for key, at in acknowledged.copy().items() if at < asked_at - 2 * 0.5 < asked_at - lag])
-        return len(shipped) > known
+def count(results):
+    while True:
+        print(call(bucket.increment), file=results, flush=True)
 
-    for _ in range(losses + 1):
-        acknowledged.clear()
-        with (
-            ThreadPoolExecutor() as pool,
-            run_agent(*options, f"--http={address}", "--backup-log-interval=0.5", f"--request-timeout={DEADLINE_S}"),
-        ):
-            wait_until(client.is_ready, ignoring=huton.HutonError)
-            assert shipped <= {pair.key for pair in client.scan("b")}
-            pool.submit(write)
-            wait_until(has_shipped_more)
-        shutil.rmtree("data")
+with huton.sync.open(sys.argv[1], shared=False, request_timeout={DEADLINE_S}, **json.loads(sys.argv[2])) as node:
+    bucket = node.bucket("b")
+    threading.Thread(target=count, args=[open(sys.argv[1] + ".txt", "w")], daemon=True).start()
+    for _ in sys.stdin:
+        print(call(bucket.get), flush=True)
+"""
+
+
+class Counter:
+    """A process that increments a counter all the time, and reaches the storage through a *proxy* of its own."""
+
+    def __init__(self, stack: ExitStack, s3: Prefix, name: str) -> None:
+        self.proxy = stack.enter_context(FaultyProxy(s3.proxy.upstream))
+        url, self._results = s3.url.replace(s3.proxy.endpoint, self.proxy.endpoint), Path(f"{name}.txt")
+        self._results.touch()
+        command = [sys.executable, "-c", COUNTER, name, json.dumps({"restore": url, "backup_url": url})]
+        self.process = stack.enter_context(subprocess.Popen(command, stdin=PIPE, stdout=PIPE, text=True))
+        stack.callback(self.process.kill)
+
+    @property
+    def results(self) -> list[str]:
+        return self._results.read_text().split("\n")[:-1]
+
+    @property
+    def numbers(self) -> list[int]:
+        return [int(each) for each in self.results if each.isdigit()]
+
+    def wait_for_writes(self, count: int) -> None:
+        count += len(self.numbers)
+        wait_until(lambda: len(self.numbers) >= count, lambda: f"{self.process.poll()}: {self.results[-5:]}")
+
+    def read(self) -> str:
+        print(file=self.process.stdin, flush=True)
+        return self.process.stdout.readline().strip()
+
+
+FAULTS: Final = ("overlap", "pause", "late upload", "lost replies", "kill")
+
+
+@pytest.mark.parametrize(
+    "faults", [FAULTS[1:4], pytest.param(random.Random(0).sample(FAULTS * 4, 20), marks=pytest.mark.long)]
+)
+def test_overlapping_processes_lose_no_write_and_repeat_no_number(s3: Prefix, faults: list[str]) -> None:
+    with ExitStack() as stack:
+        counters = [Counter(stack, s3, "first")]
+        for number, fault in enumerate(faults):
+            (old := counters[-1]).wait_for_writes(5)
+            if fault == "pause":
+                old.process.send_signal(signal.SIGSTOP)
+            elif fault == "lost replies":
+                replies = itertools.cycle([True, False, False])
+                old.proxy.loses_reply = lambda _, replies=replies: next(replies)
+                old.wait_for_writes(3)
+            elif fault == "late upload":
+                old.proxy.hang_on(".segment")
+                assert old.proxy.hanging.wait(DEADLINE_S)
+            if fault in ("late upload", "kill"):
+                old.process.kill()
+            counters.append(new := Counter(stack, s3, f"data{number}"))
+            new.wait_for_writes(1)
+            old.proxy.released.set()
+            if fault not in ("late upload", "kill"):
+                old.process.send_signal(signal.SIGCONT)
+                assert old.read() == "Fenced", fault
+                wait_until(lambda old=old: "Fenced" in old.results)
+                old.process.kill()
+        counters[-1].wait_for_writes(5)
+
+    numbers = [number for each in counters for number in each.numbers]
+    assert numbers == sorted(set(numbers))
+    with open_node("last", **s3.automatic) as db:
+        assert int(db.bucket("b").get("invoice")) >= numbers[-1]
+    assert run_command("backup", "--verify", s3.url).returncode == 0
 
 
 @pytest.mark.parametrize("replacements", [2, pytest.param(20, marks=pytest.mark.long)])
-def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sigkill(
-    s3: Prefix, replacements: int
-) -> None:
+def test_web_application_loses_nothing_after_sigterm_or_sigkill(s3: Prefix, replacements: int) -> None:
     port = int(str(free_addresses(1)[0]).rpartition(":")[2])
     command = [sys.executable, Path(__file__).parents[2] / "guarantees/restore_on_start/shop.py", str(port)]
-    settings = {**s3.automatic, "backup_log_interval": 1, "request_timeout": DEADLINE_S}
-    # The acknowledged orders with their times, of which the first ``safe`` must survive.
-    orders: list[tuple[str, float]] = []
-    revisions, safe = [], 0
+    settings = {**s3.automatic, "request_timeout": DEADLINE_S}
+    revisions: dict[str, int] = {}
 
     def get(path: str) -> Any:
         with closing(HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)) as connection:
@@ -393,34 +441,26 @@ def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sig
     def place_orders() -> None:
         with suppress(OSError, HTTPException):
             while True:
-                revisions.append(get(f"/place/{(order := os.urandom(8).hex())}"))
-                orders.append((order, time.monotonic()))
+                order = os.urandom(8).hex()
+                revisions[order] = get(f"/place/{order}")
 
-    def count_shipped() -> int:
-        until = time.monotonic() - get("/lag")
-        return sum(at < until for _, at in orders.copy())
-
-    def run_instance(number: int) -> int:
+    def run_instance(number: int) -> None:
         environment = {**os.environ, "SHOP_SETTINGS": json.dumps({**settings, "shared": number % 4 < 2})}
         with ThreadPoolExecutor() as pool, subprocess.Popen(command, env=environment, stdin=subprocess.PIPE) as shop:
             (found,) = wait_until(lambda: [set(get("/keys/orders"))], ignoring=ConnectionError)
-            kept = [each for each in orders if each[0] in found]
-            print(f"instance {number} has {len(kept)} of {len(orders)} orders, of which {safe} were safe")
-            assert kept == orders[: max(safe, len(kept))]
+            assert found >= revisions.keys()
             if number == replacements:
-                return wait_until(lambda: found <= set(get("/keys/deliveries")))
-            orders[:] = kept
-            client = pool.submit(place_orders)
-            wait_until(lambda: count_shipped() > len(kept))
-            shipped = count_shipped()
+                wait_until(lambda: found <= set(get("/keys/deliveries")))
+                return
+            count, client = len(revisions), pool.submit(place_orders)
+            wait_until(lambda: len(revisions) > count + 10)
             shop.communicate(b"%d" % (signal.SIGKILL if number % 2 else signal.SIGTERM), DEADLINE_S)
         client.result()
-        return shipped if number % 2 else len(orders)
 
     for number in range(replacements + 1):
-        safe = run_instance(number)
+        run_instance(number)
         shutil.rmtree("data")
-    assert revisions == sorted(set(revisions))
+    assert list(revisions.values()) == sorted(set(revisions.values()))
 
 
 def test_listing_of_an_archive_has_pages_and_bounds(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:
