@@ -401,18 +401,20 @@ class Deployment:
     @step(2)
     async def overlap_with_reader(self):
         """A job that only reads starts beside the application, which continues after it."""
-
-        async def has_resumed():
-            with suppress(*UNAVAILABLE):
-                return await self.expect(self.machine, self.states, "a fenced instance resumes with its data")
-
         await self.start()
         reader = await self.start_another()
         await self.expect(reader, self.states, "acknowledged writes survive")
         await self.wait()
         await reader.stop()
-        await eventually(has_resumed, "a fenced instance resumes after a reader")
+        await self.wait_for_resumption()
         await self.write()
+
+    async def wait_for_resumption(self):
+        async def has_resumed():
+            with suppress(*UNAVAILABLE):
+                return await self.expect(self.machine, self.states, "a fenced instance resumes with its data")
+
+        await eventually(has_resumed, "a fenced instance resumes after a reader")
 
     @step(3)
     async def overlap_with_idle_predecessor(self):
@@ -530,6 +532,8 @@ class Deployment:
         if self.retired and await self.start_retired_disk(machine := self.random.choice(self.retired)):
             await self.wait()
             await machine.stop()
+            if self.machine.node:
+                await self.wait_for_resumption()
 
     @step(2)
     async def return_to_retired_disk(self):

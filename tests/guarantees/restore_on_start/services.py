@@ -14,11 +14,10 @@ from tempfile import TemporaryDirectory
 import huton
 from tests.support.waiting import DEADLINE_S, wait_until
 
-RESTORE = {"restore": "backups", "backup_dir": "backups", "backup_log_interval": 3600}
+RESTORE = {"restore": "backups", "backup_dir": "backups"}
 
 PROGRAM = f"""
-import os, signal, sys, huton, huton._api.sigterm
-huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import os, signal, sys, huton
 
 if sys.argv[2] == "True":
     signal.signal(signal.SIGTERM, lambda *_: os.write(1, b"draining\\n"))
@@ -111,14 +110,6 @@ class Host:
     def node_log(self):
         return (self.data / "shared.log").read_text()
 
-    @contextmanager
-    def outage(self):
-        hidden = self.backups.rename(self.root / "unmounted")
-        try:
-            yield
-        finally:
-            hidden.rename(self.backups)
-
     def restore(self):
         """Return the number of writes that would survive if the machine were lost now."""
         with TemporaryDirectory(dir=self.root) as copy:
@@ -137,33 +128,3 @@ def running_host(root):
         for service, program in host.programs:
             with program.process, suppress(OSError):
                 wait_until(lambda: host.signal(service, signal.SIGKILL) or not host.processes(service))  # noqa: B023  # it is called at once
-
-
-def check_close_in_outage(host, node_python, script_python):
-    application = host.start("web", node_python, **RESTORE)
-    assert application.write() == "1"
-    host.start("cron", script_python, **RESTORE).close()
-    assert host.restore() == 1, "close backs up the writes of other programs too"
-
-    script = host.start("cron", script_python, **RESTORE)
-    with host.outage():
-        results = [application.write()]
-        script.process.stdin.close()
-        while script.process.poll() is None:
-            results.append(application.write())
-        results.append(application.write())
-
-    assert "the final backup failed" in script.log
-    return results
-
-
-def check_drain(host, node_python, program_python):
-    """After SIGTERM, a write is in the backups, or fails."""
-    host.start("worker", node_python, **RESTORE)
-    web = host.start("web", program_python, drains=True, **RESTORE)
-    host.terminate("web")
-    host.start("cron", program_python, **RESTORE).close()
-
-    assert (web.write(), host.restore()) == ("1", 1)
-    with host.outage():
-        assert web.write() == "OutcomeUnknown"

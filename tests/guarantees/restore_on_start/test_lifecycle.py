@@ -13,9 +13,7 @@ import trio
 
 import huton
 from huton.core.archive import plan
-from huton.core.archive.prefix import ClusterArchive
 from tests.guarantees.restore_on_start.model import (
-    KEEP,
     SAMPLES,
     WITHOUT_TIMELINES,
     Setup,
@@ -28,15 +26,12 @@ from tests.guarantees.restore_on_start.world import Machine
 
 pytestmark = pytest.mark.slow
 
-with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
-
 
 @pytest.mark.parametrize("seed", range(7, 19))
 def test_random_history_keeps_each_promise(seed):
     check_history(*draw_history(seed))
 
 
-@with_and_without_log
 @pytest.mark.parametrize(
     "steps",
     [
@@ -48,67 +43,24 @@ def test_random_history_keeps_each_promise(seed):
         "run_scripts:1 run_scripts:2 replace",
         "recover write replace",
         "start_after_worker replace",
+        "write overlap_with_reader fail_storage:1 fail_storage:2 close_often replace",
         "write_on_two_instances replace",
         "start_twice_at_once write replace",
         "write start_from_copy:1 start_from_copy:2 return_to_crashed_disk return_to_retired_disk replace",
     ],
 )
-def test_history_keeps_each_promise(steps, log_interval):
-    check_history(Setup(log_interval=log_interval, interval=4), steps)
+def test_history_keeps_each_promise(steps):
+    check_history(Setup(interval=4), steps)
 
 
-def test_a_moment_restores_once_the_archive_has_caught_up_with_a_full_backup():
-    steps = "write:31 start_with_failing_storage:30 restore_moment:83 overlap_with_reader:49 restore_moment:60"
-
-    check_history(Setup("basic-s3", interval=4, seed=33423619), steps)
-
-
-@with_and_without_log
-def test_a_new_place_gets_the_data_without_another_write(log_interval):
-    check_history(Setup("directory", log_interval), "write wait " + " ".join(f"move_backups:{n}" for n in range(6)))
-
-
-@with_and_without_log
-@pytest.mark.parametrize("storage", ["directory", "s3"])
-def test_close_fails_no_write_of_another_program(storage, log_interval):
-    check_history(Setup(storage, log_interval), " ".join(f"close_beside_writer:{seed}" for seed in range(12)))
-
-
-@pytest.mark.parametrize(
-    "steps", ["close_often:0", "close_often:2", "replace write " * 8], ids=["alone", "beside", "replaced"]
-)
-def test_frequent_closes_keep_twice_backup_keep(steps):
-    @Setup(log_interval=None).run
-    async def _(deployment):
-        await deployment.write()
-        await trio.sleep(5)  # Until the interval has its scheduled backup, each final one applies the retention.
-        await deployment.take(steps)
-
-        assert sum(name.endswith(".backup") for name in deployment.world.objects()) <= 2 * KEEP
-
-
-@pytest.mark.parametrize("seconds_before", [2, 0])
-def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused(seconds_before, monkeypatch):
-    """Nothing records when the backup's writes were made, so a restore could silently lack some."""
-
-    async def refuse(*_):
-        raise PermissionError
-
-    @Setup().run
-    async def _(deployment):
-        await deployment.take("write wait wait_for_backup")
-        monkeypatch.setattr(ClusterArchive, "upload", refuse)
-        await deployment.write()
-        await trio.sleep(4.1 - trio.current_time() % 1)
-        moment = f"{deployment.world.time() - seconds_before:.3f}"
-        await deployment.stop()
-        assert "The last good time is" in (await deployment.restore("", "--at", moment))[1]
+def test_a_new_place_gets_the_data_without_another_write():
+    check_history(Setup("directory"), "write wait " + " ".join(f"move_backups:{n}" for n in range(6)))
 
 
 def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
     check_history(
         Setup(storage="basic-s3", origin="0.4.0", seed=4100),
-        "crash_without_lag:98 wait:73 run_scripts:28 crash_early:51 roll_back:87",
+        "crash_after_write:98 wait:73 run_scripts:28 crash_early:51 roll_back:87",
     )
 
 
@@ -130,22 +82,9 @@ def test_a_replaced_disk_of_an_older_release_is_restored():
         assert await deployment.start_old_disk(old, may_refuse=False)
 
 
-def test_write_of_a_stopping_node_fails_unless_it_is_shipped():
-    @Setup().run
-    async def _(deployment):
-        await deployment.write()
-        await deployment.machine.receive_sigterm(trio.Event())
-        deployment.machine.requests_left = 0
-        with pytest.raises(huton.OutcomeUnknown, match="in no backup"):
-            await deployment.machine.node.bucket("b").set("k", b"")
-        deployment.machine.repair()
-        await deployment.take("write replace")
-
-
-@with_and_without_log
 @pytest.mark.parametrize(("is_paused", "left"), [(False, 885), (True, 985)])
-def test_downtime_counts_unless_time_is_paused(log_interval, is_paused, left):
-    @Setup(log_interval=log_interval).run
+def test_downtime_counts_unless_time_is_paused(is_paused, left):
+    @Setup().run
     async def _(deployment):
         deployment.settings["pause_time_while_down"] = is_paused
         await (await deployment.start()).bucket("b").set("k", b"", ttl=1000)
@@ -161,9 +100,9 @@ def test_start_keeps_rate_limits_and_uploads_no_copy_of_the_data():
     @Setup().run
     async def _(deployment):
         assert (await (await deployment.start()).rate_limit("mail", 1, per=3600)).allowed
-        await deployment.take("wait wait_for_backup stop")
+        await deployment.take("wait stop")
         before = deployment.world.objects().keys()
-        await deployment.take("replace write wait_for_backup crash")
+        await deployment.take("replace write crash")
 
         assert not (await deployment.machine.node.rate_limit("mail", 1, per=3600)).allowed
         assert not [name for name in deployment.world.objects().keys() - before if name.endswith((".base", ".backup"))]
@@ -195,15 +134,14 @@ def test_released_timelines_restore_each_moment(release):
             assert state == (set(instance["keys"]), instance["jobs"])
 
 
-@pytest.mark.parametrize("steps", ["write stop", "terminate:1"])
+@pytest.mark.parametrize("steps", ["write stop", "write crash"])
 def test_upgraded_directory_may_stop_at_once(steps):
     check_history(Setup(origin="0.5.0", seed=1), f"{steps} replace write replace restore_moment")
 
 
-@with_and_without_log
 @pytest.mark.parametrize("interval", [4, 86400])
-def test_idle_upgraded_directory_may_overlap_with_its_successor(interval, log_interval):
-    setup = Setup(log_interval=log_interval, interval=interval, origin="0.5.0", seed=1)
+def test_idle_upgraded_directory_may_overlap_with_its_successor(interval):
+    setup = Setup(interval=interval, origin="0.5.0", seed=1)
     check_history(setup, "overlap_with_idle_predecessor:19 restore_beside:2")
 
 
@@ -249,7 +187,7 @@ def test_late_write_of_a_replaced_release_is_a_conflict(release):
 def test_each_moment_after_a_start_from_a_scheduled_backup_restores():
     @Setup().run
     async def _(deployment):
-        await deployment.machine.start(**deployment.settings | {"backup_log_interval": None})
+        await deployment.machine.start(**deployment.settings | {"restore": None, "backup_log_interval": None})
         await deployment.machine.node.bucket("keys").set("old", b"")
         await deployment.machine.stop()
         machine, moments = await deployment.start_another(), []
@@ -266,9 +204,8 @@ def test_each_moment_after_a_start_from_a_scheduled_backup_restores():
 # ------------------------------------------------------------------ costs
 
 
-@with_and_without_log
 @pytest.mark.parametrize(("restarts", "warmup"), [(45, 30), pytest.param(1000, 200, marks=pytest.mark.long)])
-def test_storage_and_requests_do_not_grow_with_restarts(restarts, warmup, log_interval, monkeypatch):
+def test_storage_and_requests_do_not_grow_with_restarts(restarts, warmup, monkeypatch):
     """Each interval has five instances. One of them only reads, and one crashes."""
     if warmup < plan.TIMELINES_REMEMBERED:
         monkeypatch.setattr(plan, "TIMELINES_REMEMBERED", 5)
@@ -285,10 +222,10 @@ def test_storage_and_requests_do_not_grow_with_restarts(restarts, warmup, log_in
             shutil.rmtree(machine.disk)
             sizes = deployment.world.objects().values()
             costs.append({"requests": requests, "objects": len(sizes), "bytes": sum(sizes)})
-        assert int(await (await deployment.start()).bucket("b").get("count")) == restarts * 3 // 5
+        assert int(await (await deployment.start()).bucket("b").get("count")) == restarts * 4 // 5
         return costs
 
-    costs = Setup(log_interval=log_interval, interval=100).run(measure)
+    costs = Setup(interval=100).run(measure)
 
     for kind in costs[0]:
         early, late = max(each[kind] for each in costs[:warmup]), max(each[kind] for each in costs[warmup:])

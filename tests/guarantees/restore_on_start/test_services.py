@@ -2,38 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
-from huton._api import sigterm
 from huton._runtime.shared.deployments import RESTART_GRACE_S
-from huton._runtime.shared.directory import STOPPING_FILE, SharedDirectory
 from huton.cli.agent_process import free_addresses
-from huton.config import make_directory_config
-from tests.guarantees.restore_on_start.services import RESTORE, check_close_in_outage, check_drain, running_host
+from tests.guarantees.restore_on_start.services import RESTORE, running_host
 from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]
-
-PYTHON = (sys.executable,)
 
 
 @pytest.fixture
 def host(tmp_path):
     with running_host(tmp_path) as host:
         yield host
-
-
-def test_close_in_an_outage_fails_no_write_of_another_program(host):
-    assert all(map(str.isdigit, check_close_in_outage(host, PYTHON, PYTHON)))
-
-
-def test_close_does_not_end_the_protection_of_a_draining_program(host):
-    check_drain(host, PYTHON, PYTHON)
 
 
 @pytest.mark.parametrize("settings", [{}, RESTORE], ids=["plain", "restore"])
@@ -66,26 +51,9 @@ def test_program_without_settings_continues_those_of_the_node(host):
     assert (worker.write(), worker.close(), host.restore()) == ("1", None, 1)
 
 
-@pytest.mark.parametrize("handle_sigterm", [True, False])
-def test_draining_program_of_a_stopping_container_loses_no_write(host, handle_sigterm):
-    """With huton's handler, it may be killed at any moment. Without, it must close the directory."""
-    web = host.start("container", drains=True, handle_sigterm=handle_sigterm, **RESTORE)
+def test_draining_program_of_a_stopping_container_loses_no_write(host):
+    web = host.start("container", drains=True, **RESTORE)
     host.terminate("container")
     sleep_at_least(RESTART_GRACE_S)
-    assert web.write() == "1"
-    if not handle_sigterm:
-        web.close()
 
-    assert host.restore() == 1
-
-
-def test_sigterm_during_a_handover_reaches_the_successor(tmp_path):
-    with SharedDirectory(tmp_path).listen(STOPPING_FILE) as listener, ThreadPoolExecutor() as pool:
-        listener.settimeout(DEADLINE_S)
-        reason = pool.submit(sigterm._back_up_shared, make_directory_config(tmp_path, {}))
-        listener.accept()[0].close()
-        with listener.accept()[0] as successor:
-            successor.sendall(b"the successor's reply\n")
-
-        assert reason.result() == "the successor's reply"
-    os.close(sigterm._connections.pop())
+    assert (web.write(), host.restore()) == ("1", 1)

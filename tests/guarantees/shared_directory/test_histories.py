@@ -9,7 +9,6 @@ import trio
 
 import huton
 from huton._runtime.backend.remote.leave import release_directory
-from huton._runtime.shared.directory import SAVED_FILE, STOPPING_FILE, SharedDirectory
 from huton.config import make_directory_config
 from tests.guarantees.shared_directory.host import Host
 from tests.guarantees.shared_directory.model import MOVE_S, PROMPT_S, check_history, draw_history
@@ -83,60 +82,13 @@ def test_history_that_a_search_has_found(seed, steps):
     check_history(draw_history(seed)[0], steps)
 
 
-@pytest.mark.parametrize("has_standby", [True, False])
-def test_close_backs_up_while_the_next_process_is_still_opening_the_node(host, has_standby):
+@pytest.mark.parametrize("fault", ["kill", "lost directory"])
+def test_acknowledged_write_needs_no_close(host, fault):
     @host.run
     async def _():
         async with host.open(**protected(host)) as node:
-            await trio.sleep(1)
             await node.bucket("b").set("k", b"last")
-            host.machine.latency_s = 0.3
-            host.owner.kill() if has_standby else host.kill_nodes()
-
-        assert await read_restored(host, "k") == b"last"
-
-
-@pytest.mark.parametrize("has_restore", [True, False])
-def test_close_backs_up_although_the_next_process_fails_to_start(host, has_restore):
-    broken = (protected(host) if has_restore else {}) | {"credentials_file": host.root / "missing"}
-    has_socket = []
-
-    async def check_socket(process):
-        await process.ended.wait()
-        has_socket.append((host.data / STOPPING_FILE).exists())
-
-    @host.run
-    async def _():
-        async with host.open(**protected(host)) as node:
-            await trio.sleep(1)
-            await node.bucket("b").set("k", b"last")
-            host.kill_nodes()
-            assert SharedDirectory(host.data).ensure_process(make_directory_config(host.data, broken))
-            host.start(check_socket, *host.nodes)
-
-        assert await read_restored(host, "k") == b"last"
-        assert has_socket == [True], "a program of huton 0.7 takes a missing socket for a final backup"
-
-
-def test_close_reports_that_its_own_settings_cannot_start_the_node(host):
-    @host.run
-    async def _():
-        other, _ = await start_idle(host, **protected(host))
-        with pytest.raises(huton.StorageError, match=r"the final backup failed.*keeps exiting at startup"):
-            async with host.open(**protected(host), credentials_file=host.root / "missing"):
-                other.kill()
-                host.kill_nodes()
-
-
-def test_close_ignores_the_confirmation_of_an_earlier_process_with_the_same_id(host):
-    @host.run
-    async def _():
-        SharedDirectory(host.data).ensure_process(make_directory_config(host.data, protected(host)))
-        (host.data / SAVED_FILE).write_text(str(host.nodes[0].pid))
-        async with host.open(**protected(host)) as node:
-            await trio.sleep(1)
-            await node.bucket("b").set("k", b"last")
-            host.kill_nodes()
+            host.kill_nodes() if fault == "kill" else host.data.rename(host.root / "moved")
 
         assert await read_restored(host, "k") == b"last"
 
@@ -173,69 +125,6 @@ def test_program_that_connects_while_the_node_exits_starts_another(seed, tmp_pat
             for number in range(1, 20):
                 assert await node.bucket("b").increment("n") == number
                 await trio.sleep(0.02)
-
-
-def test_close_only_logs_a_failed_backup_if_another_program_continues(host):
-    @host.run
-    async def _():
-        other, may_close = await start_idle(host, **protected(host))
-        async with host.open(**protected(host)) as node:
-            await trio.sleep(1)
-            host.machine.requests_left = 0
-            await node.bucket("b").set("k", b"last")
-        host.machine.repair()
-        may_close.set()
-        await other.ended.wait()
-
-        assert "the final backup failed" in messages(host)
-        assert await read_restored(host, "k") == b"last"
-
-
-@pytest.mark.parametrize(("fault", "value"), [("requests_left", 0), ("latency_s", 25)])
-def test_draining_program_writes_again_if_the_storage_was_down_since_the_first_start(host, fault, value):
-    settings = protected(host) | {"backup_log_interval": 30}
-
-    @host.run
-    async def _():
-        async with host.open() as node:
-            await node.bucket("b").set("k", b"first")
-        setattr(host.machine, fault, value)
-        async with host.open(**settings) as node:
-            await host.back_up_on_sigterm(**settings)
-            host.machine.repair()
-            await node.bucket("b").set("k", b"last")
-
-            assert await read_restored(host, "k") == b"last"
-
-
-@pytest.mark.parametrize("has_backed_up", [False, True])
-def test_writes_stop_waiting_for_the_storage_once_the_program_with_sigterm_has_exited(host, has_backed_up):
-    settings = protected(host) | {"backup_log_interval": 30}
-
-    async def drain():
-        async with host.open(**settings):
-            await host.back_up_on_sigterm(**settings)
-            await trio.sleep_forever()
-
-    @host.run
-    async def _():
-        async with host.open(**settings) as node:
-            await node.bucket("b").set("k", b"first")
-            await trio.sleep(5)
-            host.machine.latency_s = 0 if has_backed_up else 60
-            program = host.start(drain)
-            await trio.sleep(5)
-            host.machine.latency_s = 60
-            with trio.move_on_after(1) as held:
-                await node.bucket("b").set("k", b"held")
-            program.kill()
-
-            try:
-                await node.bucket("b").set("k", b"last")
-            finally:
-                host.machine.repair()
-                await trio.sleep(60)  # The slow requests end.
-            assert held.cancelled_caught
 
 
 @pytest.mark.parametrize("has_restore", [True, False])
@@ -297,28 +186,6 @@ def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host
             with pytest.raises(huton.ConfigError, match="is not restored"):
                 async with host.open(new, **protected(host)):
                     pass
-
-
-def test_close_reports_that_a_lost_directory_has_no_final_backup(host):
-    @host.run
-    async def _():
-        with pytest.raises(huton.StorageError, match="there is no final backup"):
-            async with host.open(**protected(host)) as node:
-                await node.bucket("b").set("k", b"last")
-                host.data.rename(host.root / "moved")
-
-        assert "there is no final backup" in messages(host)
-
-
-def test_close_without_restore_on_start_only_logs_a_lost_directory(host):
-    @host.run
-    async def _():
-        await start_idle(host, "web", **protected(host))
-        async with host.open() as node:
-            await node.bucket("b").set("k", b"last")
-            host.data.rename(host.root / "moved")
-
-        assert "there is no final backup" in messages(host)
 
 
 def test_node_waits_for_a_program_that_lacks_its_secret(host):
