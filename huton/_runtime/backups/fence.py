@@ -23,10 +23,10 @@ from huton._runtime.node.restore import write_durably
 from huton._util.system import files
 from huton._util.system.loggers import get_logger
 from huton.config import Config
-from huton.core.archive.commits import list_claims
-from huton.core.archive.history import TIMELINES, claim_path
+from huton.core.archive.commits import fork_point, list_claims
+from huton.core.archive.history import TIMELINES, Timeline, claim_path, decode_history
 from huton.core.archive.survey import Survey
-from huton.errors import Fenced, NoLeader, Overloaded, RequestError, StorageError
+from huton.errors import CorruptRecord, Fenced, FormatTooNew, NoLeader, Overloaded, RequestError, StorageError
 
 log: Final = get_logger("huton.backup")
 
@@ -46,6 +46,8 @@ FENCED_CHECK_S: Final = 2.0
 
 WITHDRAWAL_S: Final = 5.0
 """How long a closing instance tries to delete its claim."""
+
+APPLY_POLL_S: Final = 0.005
 
 READS_MAX: Final = 65_536
 """How many reads may wait for a check. Further ones fail with ``Overloaded``."""
@@ -77,6 +79,9 @@ class Fence:
         must_write: whether it must store its log before it serves.
         is_covered: whether the storage has all writes that the data directory has ever acknowledged.
         is_fenced: whether the last check has failed.
+        unshipped: the instance's timeline, while that is restored and has no segment.
+        uploading: the last entry that the instance has begun to store.
+        histories: the names of the histories at the last check.
         node: set this before the node starts.
     """
 
@@ -87,6 +92,10 @@ class Fence:
         self.claim, self.floor = "", 0
         self.is_idle = True
         self.must_write = self.is_covered = self.is_fenced = False
+        self.unshipped: Timeline | None = None
+        self.uploading = 0
+        self.histories: list[str] = []
+        self._harmless: set[str] = set()
         self._config = config
         self._env = env
         self._path = config.data_dir / CLAIM_FILE
@@ -148,32 +157,57 @@ class Fence:
     # ------------------------------------------------------------------ the claims
 
     async def check(self) -> bool:
-        """Return whether the claim is the highest. The node refuses requests while it is not. Raises ``OSError``."""
-        started_at = self._env.clock.now()
-        claims = list_claims(await self.store.names(TIMELINES))
-        is_highest = claims[-1:] == [self.claim]
-        if started_at >= self._checked_at:
-            self._checked_at, self._lease_ends_at = started_at, started_at + LEASE_NS if is_highest else 0
-            self.node.direct_reads.set_lease(self._lease_ends_at)
-            if self.is_fenced == is_highest:
-                self._set_fenced(is_fenced=not is_highest, has_successor=max(claims, default="") > self.claim)
-        return is_highest
-
-    def _set_fenced(self, *, is_fenced: bool, has_successor: bool) -> None:
-        # The node keeps running. If it exited, its standby would fence the successor.
-        self.is_fenced, url = is_fenced, self.store.url
-        if not is_fenced:
-            log.warning("this instance has the highest claim in %s again, and resumes", url)
-            self.node.set_fence(None)
-            return
-        if has_successor:
+        """Return whether the instance may serve. The node refuses requests while it may not. Raises ``OSError``."""
+        started_at, url = self._env.clock.now(), self.store.url
+        names = await self.store.names(TIMELINES)
+        claims, reason = list_claims(names), None
+        self.histories = [name for name in names if name.endswith(".history")]
+        if claims[-1:] > [self.claim]:
             reason = f"a later instance has started from {url}"
-            log.error("%s: this one refuses all requests, unless that one closes without a write", reason)
-        else:
+        elif self.claim not in claims:
             reason = f"this instance's claim is missing from {url}"
-            log.error("%s: put the objects back, or restart the node so that it stores its data again", reason)
-        self.node.set_fence(f"{reason}; nothing was written")
-        self._wakeup.set()
+        elif await self._is_overtaken():
+            reason = f"a later instance has found a write in {url} that this one lacks"
+        if started_at >= self._checked_at:
+            self._checked_at = started_at
+            self._set_fence(reason)
+        # Without a lease, a successor may have come and gone, and shown its clients the batch that is being stored.
+        if reason is None and (self._env.clock.now() < self._lease_ends_at or self._has_applied(self.uploading)):
+            self._extend_lease(started_at)
+        return reason is None
+
+    async def _is_overtaken(self) -> bool:
+        """Return whether a later instance has forked after a late segment, which ``unshipped`` lacks."""
+        if (own := self.unshipped) is None:
+            return False
+        for name in self.histories:
+            if name >= f"{own.floor:020}" and name not in self._harmless:
+                with suppress(FileNotFoundError, CorruptRecord, FormatTooNew):  # The latest histories are never pruned.
+                    later = decode_history(await self.store.read(TIMELINES + name, 1)).timeline
+                    if later.parent != own.name and fork_point(later) != fork_point(own):
+                        return True
+                self._harmless.add(name)
+        self._harmless.intersection_update(self.histories)
+        return False
+
+    def _has_applied(self, index: int) -> bool:
+        return self.node.driver is not None and self.node.driver.replica.raft.applied >= index
+
+    def _extend_lease(self, checked_at: int) -> None:
+        self._lease_ends_at = max(self._lease_ends_at, checked_at + LEASE_NS)
+        self.node.direct_reads.set_lease(self._lease_ends_at)
+
+    def _set_fence(self, reason: str | None) -> None:
+        # The node keeps running. If it exited, its standby would fence the successor.
+        if self.is_fenced == (reason is not None):
+            return
+        self.is_fenced = reason is not None
+        self.node.set_fence(reason and f"{reason}; nothing was written")
+        if reason is None:
+            log.warning("this instance has the highest claim in %s again, and resumes", self.store.url)
+        else:
+            log.error("%s: this node refuses all requests until that changes, or until it is restarted", reason)
+            self._wakeup.set()
 
     async def delete_lower(self) -> None:
         """Delete the claims of the earlier instances, which can never resume. Raises ``OSError``."""
@@ -226,19 +260,28 @@ class Fence:
                 callback(NoLeader("this node stopped"))
 
     async def _confirm_reads(self) -> None:
-        count, url, driver = len(self._reads), self.store.url, self.node.driver
+        clock, count, url = self._env.clock, len(self._reads), self.store.url
         failure: tuple[type[RequestError], str] | None = NoLeader, f"the backup storage {url} does not respond"
         with trio.move_on_after(self._config.request_timeout):
             try:
-                failure = None if await self.check() else (Fenced, f"this instance no longer owns {url}")
+                started_at = clock.now()
+                if await self.check():
+                    barrier = self.uploading
+                    while count and not self._has_applied(barrier):  # noqa: ASYNC110  # there is no event
+                        await trio.sleep(APPLY_POLL_S)
+                    if self._has_applied(barrier):
+                        self._extend_lease(started_at)
+                    failure = None
+                else:
+                    failure = Fenced, self.node.fence or f"a later instance has started from {url}"
             except OSError as error:
                 failure = NoLeader, f"the backup storage {url} is unavailable: {error.strerror or error}"
         # Without a lease, a check confirms only the reads that began before it.
-        if failure is not None or self._env.clock.now() < self._lease_ends_at:
+        if failure is not None or clock.now() < self._lease_ends_at:
             count = len(self._reads)
         reads, self._reads = self._reads[:count], self._reads[count:]
         for callback in reads:
             if failure is not None:
                 self.node.reactor.call_soon(partial(callback, failure[0](failure[1])))
-            elif (driver := driver or self.node.driver) is not None:
-                driver.start_confirmed_read(callback)
+            elif self.node.driver is not None:
+                self.node.driver.start_confirmed_read(callback)

@@ -25,7 +25,7 @@ from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.restore import InitialState, Origin, read_origin, restore_error, save_origin
 from huton._util.system.loggers import get_logger
 from huton.config import Config
-from huton.core.archive.commits import find_pending
+from huton.core.archive.commits import find_pending, fork_point
 from huton.core.archive.plan import choices, conflicts
 from huton.core.archive.prefix import survey_prefix
 from huton.core.archive.standing import LocalData, Standing, has_skipped_restore
@@ -109,7 +109,7 @@ def _must_restore(
     """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
     url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
     stored, pending = survey.last_writes().get(local.cluster_id[:8], -1), find_pending(survey)
-    is_outdated = standing.is_outdated or bool(timeline and pending and pending.name > timeline.name)
+    is_outdated = standing.is_outdated or any(timeline and each.name > timeline.name for each in pending)
     is_idle = bool(timeline and not (timeline.counts_as_write or local.is_restored))
     is_idle = is_idle and timeline is not None and local.last_write <= timeline.floor
     is_stored = standing.is_backed_up if standing.is_outdated else stored >= local.last_write
@@ -160,8 +160,7 @@ async def restore_directory(config: Config, env: Env, storage: Storage, fence: F
             partial(save_origin, config.data_dir, replace(origin, latest_of=str(fence.store.url)))
         )
         # A pending timeline would become the head, and take back what this one lets clients read.
-        pending = find_pending(survey)
-        fence.must_write = bool(pending and pending.fork and (pending.fork.index, pending.fork.stamp) != state.position)
+        fence.must_write = any(fork_point(each) != state.position for each in find_pending(survey))
         fence.is_covered = True
     await fence.wait_for_takeover()
     return state
