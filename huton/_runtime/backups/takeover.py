@@ -108,15 +108,18 @@ def _must_restore(
 ) -> bool:
     """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
     url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
-    stored, pending = survey.last_writes().get(local.cluster_id[:8], -1), find_pending(survey)
-    is_outdated = standing.is_outdated or any(timeline and each.name > timeline.name for each in pending)
-    is_idle = bool(timeline and not (timeline.counts_as_write or local.is_restored))
-    is_idle = is_idle and timeline is not None and local.last_write <= timeline.floor
+    stored = survey.last_writes().get(local.cluster_id[:8], -1)
     is_stored = standing.is_backed_up if standing.is_outdated else stored >= local.last_write
-    has_successor = bool(timeline) and any(
-        timeline and floor > timeline.floor for path, floor in survey.claims.items() if path != fence.claim
-    )
-    is_replaceable = is_idle or (is_covered and stored >= 0) or (is_stored and has_successor and not local.is_restored)
+    is_outdated, is_idle, is_replaceable = standing.is_outdated, False, False
+    if timeline is not None:
+        is_outdated |= any(each.name > timeline.name for each in find_pending(survey))
+        is_idle = not (timeline.counts_as_write or local.is_restored) and local.last_write <= timeline.floor
+        has_successor = any(floor > timeline.floor for path, floor in survey.claims.items() if path != fence.claim)
+        is_replaceable = is_idle or is_covered or (is_stored and has_successor and not local.is_restored)
+        # If objects were deleted, the directory may have the only copy of its data.
+        catalog = survey.catalog(timeline.name)
+        end = catalog.last or next(reversed(catalog.segments), None)
+        is_replaceable &= (is_idle or is_stored) if end is None else bool(catalog.leading_to(end.last))
     if is_outdated or (found and is_replaceable):
         subject = describe_outdated(config, fence.store) if is_outdated else f"{config.data_dir} must be restored"
         if not (is_covered or is_idle or is_stored):

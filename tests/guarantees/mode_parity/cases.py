@@ -89,7 +89,6 @@ SETTING_CASES = {
     "shared": Setting(False, outcome=huton.DirectoryLocked),
     "request_timeout": Setting(2 * DEADLINE_S, outcome="own"),
     "read_only": Setting(True, outcome="own"),
-    "handle_sigterm": Setting(False, outcome="own"),
 }
 
 # ---------------------------------------------------------------------- a node that starts, runs and stops

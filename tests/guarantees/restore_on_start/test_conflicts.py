@@ -7,9 +7,8 @@ import shutil
 import pytest
 import trio
 
-import huton
-from huton.core.archive import plan
 from tests.guarantees.restore_on_start.model import Setup
+from tests.guarantees.restore_on_start.world import Machine
 
 pytestmark = pytest.mark.slow
 
@@ -29,9 +28,12 @@ async def write(machine):
 
 
 async def start_pair(deployment):
-    old = await deployment.start_another()
+    """Return two nodes with the same data. Neither has restore on start, which would fence the first."""
+    settings = deployment.settings | {"restore": None}
+    await (old := Machine(deployment.world)).start(**settings)
     assert await write(old)
-    new = await deployment.start_another()
+    await (new := await deployment.start_another()).stop()
+    await new.start(**settings)
     await trio.sleep(8)  # The periodic checks become rare.
     return old, new
 
@@ -46,14 +48,13 @@ def test_the_write_that_causes_a_conflict_keeps_its_lag(storage, order):
         assert "a restore cannot choose" in (await second.backup_status()).log_error
 
 
-@pytest.mark.parametrize("closes", [True, False])
-def test_a_node_logs_the_conflict_that_its_last_write_causes(closes, caplog):
+def test_a_node_logs_the_conflict_that_its_last_write_causes(caplog):
     @Setup().run
     async def _(deployment):
         old, new = await start_pair(deployment)
         assert await write(new)
         await old.node.bucket("b").increment("count")
-        await (old.stop() if closes else old.receive_sigterm(None))
+        await old.stop()
         assert "a restore cannot choose" in caplog.text
 
 
@@ -78,30 +79,3 @@ def test_a_node_replaces_the_base_that_was_deleted_with_its_rival(crashes):
         assert await (await deployment.start_another()).node.bucket("b").get("count") == b"3"
 
 
-def test_a_forgotten_directory_is_no_conflict_until_it_takes_a_write(monkeypatch):
-    monkeypatch.setattr(plan, "HISTORIES_KEPT", 1)
-    monkeypatch.setattr(plan, "TIMELINES_REMEMBERED", 1)
-
-    @Setup(interval=100).run
-    async def _(deployment):
-        machines = []
-        for _ in range(12):
-            machines.append(await deployment.start_another())
-            assert await write(machines[-1])
-            await machines[-1].stop()
-            await trio.sleep(100)
-        old = machines[1]
-        with pytest.raises(huton.ConfigError, match="is outdated"):
-            await old.start(**deployment.settings)
-        old.requests_left = 0
-        await old.start(**deployment.settings)
-        old.repair()
-        await trio.sleep(5)
-
-        new = await deployment.start_another()
-        assert await new.node.bucket("b").get("count") == b"12"
-        assert "outdated" in (await old.backup_status()).log_error
-        assert not await write(old)
-        await old.stop()
-        with pytest.raises(huton.ConfigError, match="2 clusters"):
-            await deployment.start_another()

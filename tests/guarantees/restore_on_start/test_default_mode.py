@@ -47,7 +47,7 @@ class Container:
         if not self.programs:
             self.is_protected = bool(settings)
             self.caplog.clear()
-        node = huton.sync.open(self.data, request_timeout=DEADLINE_S, handle_sigterm=False, **settings)
+        node = huton.sync.open(self.data, request_timeout=DEADLINE_S, **settings)
         self.programs.append(node)
         return node
 

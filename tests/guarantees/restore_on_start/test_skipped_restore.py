@@ -16,7 +16,7 @@ def backups(tmp_path, monkeypatch):
 
 
 def order(disk, backups, **settings):
-    settings |= {"restore": backups, "backup_dir": backups, "request_timeout": DEADLINE_S, "handle_sigterm": False}
+    settings |= {"restore": backups, "backup_dir": backups, "request_timeout": DEADLINE_S}
     with huton.sync.open(backups.parent / disk, **settings) as node:
         return node.bucket("shop").increment("orders")
 
@@ -41,10 +41,17 @@ def test_a_first_deployment_opens(backups):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_down", [False, True])
-def test_a_restored_directory_opens(backups, is_down):
+def test_a_restored_directory_opens(backups):
     order("first", backups, shared=False)
     order("second", backups, shared=False)
-    if is_down:
-        backups.rename(backups.with_name("unmounted"))
     assert order_beside_worker("second", backups) == 3
+    assert order("third", backups, shared=False) == 4
+
+
+@pytest.mark.long
+def test_a_node_that_cannot_adopt_restore_on_start_is_refused(backups, monkeypatch):
+    monkeypatch.setattr("huton._runtime.backups.outdated.HANDOVER_WAIT_S", 5)
+    order("first", backups, shared=False)
+    backups.rename(backups.with_name("unmounted"))
+    with pytest.raises(huton.ConfigError, match="would not be stored"):
+        order_beside_worker("first", backups)

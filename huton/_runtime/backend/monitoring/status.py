@@ -154,7 +154,8 @@ class BackupStatus:
         failures: the number of failed attempts since the cluster was created. A good backup counts too if old backups
             could not be deleted after it, or if its prefix has another cluster's backups.
         error: the member and the reason of the last failure; None if a backup has succeeded since then.
-        log_interval: this member's ``Config.backup_log_interval``. If it is None, so are the next two attributes.
+        log_interval: this member's ``Config.backup_log_interval``, or 0 with restore on start. If it is None, so are
+            the next two attributes.
         log_lag: the age of the oldest write that this member does not know to be in the continuous backup, or 0. A
             follower checks only writes that are two intervals old.
         log_error: why this member's last attempt at the continuous backup failed; None if it succeeded.

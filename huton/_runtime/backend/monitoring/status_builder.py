@@ -253,7 +253,7 @@ def _backup_status(local_node: LocalNode, state: StateReader) -> BackupStatus | 
         )
         status = attrs.evolve(
             status,
-            log_interval=local_node.config.backup_log_interval,
+            log_interval=local_node.config.backup_log_interval if local_node.after_sync is None else 0.0,
             log_lag=shipper.lag_ns() / 1e9,
             log_error=None if reason is None else error.decode(),
         )
