@@ -193,7 +193,7 @@ def test_crash_of_the_node_process_is_reported(tmp_path: Path, monkeypatch: pyte
 
 
 def test_every_setting_is_a_typed_keyword() -> None:
-    assert {*Settings.__annotations__, "data_dir"} == {*attrs.fields_dict(huton.Config), "read_only", "handle_sigterm"}
+    assert {*Settings.__annotations__, "data_dir"} == {*attrs.fields_dict(huton.Config), "read_only"}
 
 
 @pytest.mark.parametrize("module", ["huton", "huton.sync", "huton.aio"])

@@ -80,7 +80,7 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Start:
 def test_every_field_has_a_row_a_keyword_of_open_and_a_description() -> None:
     described = re.findall(r"(?m)^    (\w[\w, ]*):", inspect.getdoc(Config))
 
-    only_in_open = {"read_only", "handle_sigterm"}
+    only_in_open = {"read_only"}
     assert set(SETTINGS) == set(attrs.fields_dict(Config)) == {*Settings.__annotations__, "data_dir"} - only_in_open
     assert set(SETTINGS) == {name for names in described for name in names.split(", ")}
     assert {field.name for field in attrs.fields(Config) if not field.repr} == set(

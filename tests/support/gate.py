@@ -149,15 +149,17 @@ SAFEGUARDS = {
     "direct reads": "runtime/node/test_direct_reads.py::test_permission_is_checked_again_after_the_read",
     "lost directory": "api/test_lost_directory.py::test_calls_fail_from_the_first_write_on",
     "handover of a shared node": "runtime/shared/test_handover.py::test_node_stays_if_its_successor_fails",
-    "final backup": "api/test_sigterm.py::test_backups_have_each_acknowledged_write",
+    "final backup": "api/test_exit_backup.py::test_a_failed_final_backup_reaches_standard_error[True]",
+    "durable writes": "runtime/backups/test_fence.py::test_a_write_is_invisible_until_the_storage_has_it",
+    "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes_and_reads_of_an_earlier_one[s3]",
+    "resumption": "runtime/backups/test_fence.py::test_an_instance_resumes_after_jobs_that_only_read[a-s3]",
     "writes during a stop": "guarantees/restore_on_start/test_lifecycle.py::test_write_of_a_stopping_node_fails_unless",
     "no restore over writes": (
         "guarantees/restore_on_start/test_lifecycle.py::test_directory_that_took_a_write_is_never"
     ),
     "outdated directory": "guarantees/restore_on_start/test_outdated.py::test_a_directory_with_lost_writes_is_refused",
     "replaced directory": (
-        "guarantees/restore_on_start/test_outdated.py::"
-        "test_an_outdated_directory_is_restored_and_its_files_stay[False-1]"
+        "guarantees/restore_on_start/test_outdated.py::test_an_outdated_directory_is_restored_and_its_files_stay[False]"
     ),
     "unchecked directory": (
         "guarantees/restore_on_start/test_outdated.py::test_unreachable_storage_delays_a_start_briefly"
@@ -176,7 +178,7 @@ SAFEGUARDS = {
         "test_a_copy_backs_up_normally_once_the_other_backups_are_gone[directory-None-False]"
     ),
     "source of a restore": (
-        "guarantees/restore_on_start/test_outdated.py::test_an_explicit_restore_of_the_latest_state_keeps_its_data"
+        "guarantees/restore_on_start/test_outdated.py::test_an_explicit_restore_of_the_latest_state_is_refused"
     ),
     "first base of a restore": (
         "guarantees/restore_on_start/test_lifecycle.py::test_each_moment_after_a_start_from_a_scheduled_backup"

@@ -47,9 +47,6 @@ class Directory:
     async def has(self, revision: int) -> bool:
         return any(file.revision == revision for file in self.files)
 
-    async def has_lost(self, revision: int) -> bool:
-        return False
-
     async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[bool]]) -> BackupFile:
         self.started += 1
         reader = BackupReader(BytesIO(b"".join([block async for block in blocks])))

@@ -406,5 +406,5 @@ def test_modules_log_through_guarded_loggers():
         if re.search(r"^\w+(: Final)? = .*logging\.getLogger", path.read_text(encoding="utf-8"), re.MULTILINE)
     }
 
-    allowed = ("_api/sigterm.py", "_server/shared/", "contrib/django/management/")
+    allowed = ("_server/shared/", "contrib/django/management/")
     assert [name for name in sorted(plain) if not name.startswith(allowed)] == []

@@ -20,10 +20,9 @@ pytestmark = pytest.mark.slow
 with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
 
 
-@with_and_without_log
 @pytest.mark.parametrize("is_copy", [False, True])
-def test_an_outdated_directory_is_restored_and_its_files_stay(is_copy, log_interval):
-    @Setup(log_interval=log_interval).run
+def test_an_outdated_directory_is_restored_and_its_files_stay(is_copy):
+    @Setup().run
     async def _(deployment):
         await run_job(old := Machine(deployment.world), deployment.settings, "a")
         await run_job(copy_of(old) if is_copy else Machine(deployment.world), deployment.settings, "b")
@@ -41,12 +40,13 @@ def test_an_outdated_directory_is_restored_and_its_files_stay(is_copy, log_inter
 def test_a_directory_with_lost_writes_is_refused_whatever_revision_its_copy_has_reached(other_keys, log_interval):
     @Setup(log_interval=log_interval).run
     async def _(deployment):
-        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
         copy = copy_of(original)
-        await original.start(**deployment.settings)
+        await original.start(**settings)
         await put(original, "b", "c")
         await original.kill()
-        assert await run_job(copy, deployment.settings, *other_keys) is None
+        await run_job(copy, settings, *other_keys)
 
         with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
             await original.start(**deployment.settings)
@@ -109,31 +109,27 @@ def test_a_follower_that_lags_behind_the_backups_is_not_outdated():
 
 
 @with_and_without_log
-def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_first_upload(log_interval, caplog):
+def test_unreachable_storage_delays_a_start_briefly_without_restore_on_start(log_interval, caplog):
     async def hang(*_, **__):
         await trio.sleep(30)
         raise TimeoutError
 
     @Setup(log_interval=log_interval).run
     async def _(deployment):
+        settings = deployment.settings | {"restore": None}
         await run_job(image := Machine(deployment.world), {}, "a")
-        await run_job(copy_of(image), deployment.settings, "b")
-        copy, started_at = copy_of(image), trio.current_time()
+        await run_job(copy_of(image), settings, "b")
+        stored, copy, started_at = deployment.world.objects().keys(), copy_of(image), trio.current_time()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ObjectStore, "_run", hang)
-            await copy.start(**deployment.settings)
+            await copy.start(**settings)
             assert trio.current_time() - started_at < 2
             assert "cannot check whether" in caplog.text
             await put(copy, *"xyz")
             await copy.kill()
         with pytest.raises(huton.ConfigError, match="is outdated"):
-            await copy.start(**deployment.settings)
-
-        copy.requests_left = 0
-        await copy.start(**deployment.settings)
-        copy.repair()
-        assert "a restore cannot choose" in str(await copy.stop())
-        assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+            await copy.start(**settings)
+        assert deployment.world.objects().keys() == stored
 
 
 def test_a_start_with_backups_verifies_the_state_once(monkeypatch):
@@ -155,8 +151,10 @@ def test_slow_storage_delays_only_the_start_of_an_outdated_directory(is_copy, mo
     @Setup().run
     async def _(deployment):
         monkeypatch.setattr("huton._runtime.object_store.PAGE_OBJECTS", 4)
-        await run_job(old := Machine(deployment.world), deployment.settings, "a")
-        await (new := copy_of(old) if is_copy else Machine(deployment.world)).start(**deployment.settings)
+        settings = deployment.settings | {"restore": None}
+        await run_job(old := Machine(deployment.world), settings, "a")
+        new = copy_of(old) if is_copy else (await deployment.restore())[0]
+        await new.start(**settings)
         for key in "bcdefghi":
             await put(new, key)
             await trio.sleep(1.5)
@@ -164,11 +162,11 @@ def test_slow_storage_delays_only_the_start_of_an_outdated_directory(is_copy, mo
         slow_down(monkeypatch, 1)
 
         started_at = trio.current_time()
-        await new.start(**deployment.settings)
+        await new.start(**settings)
         assert trio.current_time() - started_at < 2
         await new.stop()
-        await old.start(**deployment.settings)
-        assert (await read_state(old.node)).keys == set("abcdefghi")
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await old.start(**settings)
 
 
 def test_a_start_that_did_not_wait_for_slow_storage_fails_soon_afterwards(monkeypatch):
@@ -194,7 +192,7 @@ def test_a_member_that_started_without_its_storage_accepts_the_backups_of_member
     @Setup(log_interval=None, interval=4).run
     async def _(deployment):
         first, second = Machine(deployment.world), Machine(deployment.world)
-        await run_job(first, deployment.settings, "a")
+        await run_job(first, deployment.settings | {"restore": None}, "a")
         first.requests_left = 0
         await deployment.start_member(first)
         await deployment.start_member(second, name=second.name, join=first.address)
@@ -246,19 +244,21 @@ def test_the_backups_of_an_idle_copy_do_not_make_the_original_outdated():
 
 
 @with_and_without_log
-def test_copies_that_run_at_once_do_not_both_report_a_final_backup(log_interval):
+def test_copies_that_run_at_once_do_not_both_report_a_final_backup(log_interval, caplog):
     @Setup(log_interval=log_interval).run
     async def _(deployment):
-        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
         pair = {"b": original, "x": copy_of(original)}
         for machine in pair.values():
-            await machine.start(**deployment.settings)
+            await machine.start(**settings)
         for key, machine in pair.items():
             await put(machine, key)
             await trio.sleep(2)
 
-        failures = {key: await machine.stop() for key, machine in pair.items()}
-        assert any(failures.values())
+        for machine in pair.values():
+            await machine.stop()
+        assert "the final backup failed" in caplog.text
         assert "Choose one" in (await deployment.restore())[1]
 
 
@@ -311,26 +311,20 @@ def test_a_server_that_matches_only_unquoted_etags_and_lists_in_any_order_is_tol
 
 
 @with_and_without_log
-def test_an_explicit_restore_of_the_latest_state_keeps_its_data_if_the_original_kept_writing(log_interval, caplog):
+def test_an_explicit_restore_of_the_latest_state_is_refused_if_the_original_kept_writing(log_interval):
     @Setup(log_interval=log_interval).run
     async def _(deployment):
         await run_job(original := Machine(deployment.world), deployment.settings, "a")
         restored, _ = await deployment.restore()
         await run_job(original, deployment.settings, "b")
-        for _ in range(2):
-            caplog.clear()
-            await restored.start(**deployment.settings)
-            assert (await read_state(restored.node)).keys == {"a"}
-            assert "has stored further writes" in caplog.text
-            await restored.stop()
+        for restore in (deployment.world.target, None):
+            with pytest.raises(huton.ConfigError, match="lacks"):
+                await restored.start(**deployment.settings | {"restore": restore})
         assert (await deployment.restore())[1].keys == {"a", "b"}
-
-        await run_job(restored, deployment.settings, "x")
-        assert await choices(deployment) == {frozenset("ab"), frozenset("ax")}
 
 
 @with_and_without_log
-def test_an_explicit_restore_is_outdated_once_a_later_instance_has_written(log_interval, caplog):
+def test_an_explicit_restore_is_outdated_once_a_later_instance_has_written(log_interval):
     @Setup(log_interval=log_interval).run
     async def _(deployment):
         await run_job(Machine(deployment.world), deployment.settings, "a")
@@ -339,7 +333,6 @@ def test_an_explicit_restore_is_outdated_once_a_later_instance_has_written(log_i
         await run_job(Machine(deployment.world), deployment.settings, "b")
         await restored.start(**deployment.settings)
         assert (await read_state(restored.node)).keys == {"a", "b"}
-        assert "has stored further writes" not in caplog.text
 
 
 async def restore_by_name(deployment):
@@ -360,7 +353,7 @@ def test_a_rollback_that_was_never_stored_is_refused_once_a_later_instance_has_w
         restored = await restore_by_name(deployment)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ObjectStore, "upload", refuse)
-            assert await run_job(restored, deployment.settings, "x")
+            await run_job(restored, deployment.settings | {"restore": None}, "x")
         for _ in range(2 * KEEP + 2 if successor == "long line" else 1):
             await trio.sleep(4)
             machine = await restore_by_name(deployment) if successor == "rollback" else Machine(deployment.world)
@@ -389,7 +382,9 @@ def test_a_cluster_without_a_timeline_can_continue_the_backups_of_one_that_has_i
     async def _(deployment):
         plain = deployment.settings | {"restore": None}
         await run_job(first := Machine(deployment.world), plain, "a")
-        await run_job(old := Machine(deployment.world), deployment.settings, *keys)
+        await run_job(old := Machine(deployment.world), deployment.settings)
+        if keys:
+            await run_job(old, plain, *keys)
         await trio.sleep(2)
         await run_job(await restore_by_name(deployment) if keys else first, plain, "c")
 
@@ -397,7 +392,7 @@ def test_a_cluster_without_a_timeline_can_continue_the_backups_of_one_that_has_i
         assert (await read_state(old.node)).keys == {"a", *keys, "c"}
 
 
-def test_a_directory_that_began_beside_unrelated_backups_opens_only_once_it_has_backups_there():
+def test_a_directory_that_began_beside_unrelated_backups_is_refused():
     @Setup().run
     async def _(deployment):
         for key in "ab":
@@ -406,9 +401,9 @@ def test_a_directory_that_began_beside_unrelated_backups_opens_only_once_it_has_
         with pytest.raises(huton.ConfigError, match="without restore on start has written"):
             await other.start(**deployment.settings)
         await run_job(other, deployment.settings | {"restore": None})
-        for _ in range(2):
-            await run_job(other, deployment.settings, "y")
-        assert await choices(deployment) == {frozenset("ab"), frozenset("xy")}
+        with pytest.raises(huton.ConfigError, match="could not choose"):
+            await other.start(**deployment.settings)
+        assert await choices(deployment) == {frozenset("ab"), frozenset("x")}
 
 
 def test_a_directory_keeps_opening_after_an_unrelated_cluster_has_written_to_its_prefix():

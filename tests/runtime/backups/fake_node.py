@@ -46,7 +46,7 @@ class FakeNode:
         self.configuration = SimpleNamespace(version=DATA_VERSION)
         log = SimpleNamespace(last_index=9, configurations=SimpleNamespace(newest=self.configuration))
         applied = SimpleNamespace(state=self.machine.state, raft=SimpleNamespace(applied=9, log=log))
-        self.driver = SimpleNamespace(replica=applied, disk=self, confirm_read=self._confirm_read, holds=0)
+        self.driver = SimpleNamespace(replica=applied, disk=self, confirm_read=self._confirm_read)
         self.replica = SimpleNamespace(state=lambda: self.machine.state)
         self.core = SimpleNamespace(
             config=self.config,

@@ -160,7 +160,7 @@ def test_hung_storage_delays_a_new_directory_only_for_an_explicit_restore_and_br
 
 
 @pytest.mark.slow
-def test_an_outdated_directory_stays_if_a_restore_is_impossible(caplog):
+def test_an_outdated_directory_stays_if_a_restore_is_impossible():
     @Setup(log_interval=None).run
     async def _(deployment):
         await (old := Machine(deployment.world)).start(**deployment.settings)
@@ -174,18 +174,20 @@ def test_an_outdated_directory_stays_if_a_restore_is_impossible(caplog):
             await old.start(**deployment.settings)
 
         max(backups.glob("*/*.history")).write_bytes(b"huton-history 2\n")
-        await old.start(**deployment.settings)
+        with pytest.raises(huton.ConfigError, match="newer version"):
+            await old.start(**deployment.settings)
+        await old.start()
         assert old.node.status().cluster_id == cluster_id
-        assert "cannot check whether" in caplog.text
 
 
 @pytest.mark.slow
-def test_a_manual_backup_of_an_unchecked_node_does_not_make_it_a_copy():
+def test_a_manual_backup_of_an_unchecked_node_does_not_make_it_a_copy(caplog):
     @Setup(log_interval=None).run
     async def _(deployment):
-        await run_job(machine := Machine(deployment.world), deployment.settings, "a")
+        settings = deployment.settings | {"restore": None}
+        await run_job(machine := Machine(deployment.world), settings, "a")
         machine.requests_left = 0
-        await machine.start(**deployment.settings)
+        await machine.start(**settings)
         await trio.sleep(1)
         revision = await machine.node.bucket("keys").set("b", b"")
         name = backup_name(machine.node.status().cluster_id, int(deployment.world.time()), revision)
@@ -193,7 +195,8 @@ def test_a_manual_backup_of_an_unchecked_node_does_not_make_it_a_copy():
         await put(machine, "c")
         machine.repair()
 
-        assert await machine.stop() is None
+        await machine.stop()
+        assert "the final backup failed" not in caplog.text
 
 
 @pytest.mark.slow
@@ -202,7 +205,7 @@ def test_an_old_segment_proves_that_the_backups_have_the_writes_of_a_copy():
 
     @Setup(interval=2).run
     async def _(deployment):
-        settings = deployment.settings | {"backup_keep": 10}
+        settings = deployment.settings | {"backup_keep": 10, "restore": None}
         await (original := Machine(deployment.world)).start(**settings)
         await trio.sleep(0.5)
         await put(original, "a")
@@ -217,7 +220,7 @@ def test_an_old_segment_proves_that_the_backups_have_the_writes_of_a_copy():
             path.unlink()
         assert len(list(deployment.world.backups.rglob("*.base"))) > 3
 
-        await copy.start(**settings)
+        await copy.start(**settings | {"restore": deployment.world.target})
         assert (await read_state(copy.node)).keys == set("abcdef")
 
 

@@ -10,11 +10,13 @@ import trio
 
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups.directory import backup_name
+from huton._runtime.backups.fence import Fence
 from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
+from huton._runtime.backups.takeover import restore_directory
 from huton._runtime.node.restore import Origin, read_header, read_origin
 from huton._runtime.node.system import system_env
 from huton._util.version import DATA_VERSION, DATA_VERSION_MIN
-from huton.config import Config
+from huton.config import Config, restores_on_start
 from huton.core.archive.history import History, Timeline, history_path
 from huton.core.archive.prefix import CLAIM_SIZE
 from huton.core.archive.shipper import ShippingRules
@@ -40,6 +42,8 @@ def fetch(tmp_path, monkeypatch):
     async def fetch(source=URL, *, function=fetch_restore, **settings):
         config = Config(name="a", data_dir=tmp_path, restore=source, **settings)
         storage = SimpleNamespace(cluster_info=None, identity=SimpleNamespace(node_id="a"))
+        if restores_on_start(config):
+            return await restore_directory(config, env := system_env(config), storage, Fence(config, env))
         return await function(config, system_env(config), storage)
 
     use_memory_store(monkeypatch)
@@ -207,18 +211,16 @@ async def test_a_start_exceeds_the_revision_of_a_renamed_backup(fetch, tmp_path,
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", ["EACCES", "EPERM", "EROFS", "ENOSPC", "EDQUOT", "EAGAIN"])
-async def test_a_start_needs_no_claim_only_if_the_storage_is_unwritable(fetch, tmp_path, name, monkeypatch, caplog):
+async def test_a_start_fails_if_it_cannot_store_its_claim(fetch, name, monkeypatch):
     async def refuse(*_):
         raise OSError(getattr(errno, name), name)
 
     monkeypatch.setattr(MemoryStore, "create_empty", refuse)
     store(5)
-    if name == "EAGAIN":
-        with pytest.raises(BackupUnavailable):
-            await fetch(backup_url=URL)
-    else:
+    with pytest.raises(ConfigError, match=name) as raised:
         await fetch(backup_url=URL)
-        assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + CLAIM_SIZE, True)
+
+    assert isinstance(raised.value, BackupUnavailable) == (name in ("ENOSPC", "EAGAIN"))
 
 
 @pytest.mark.real_time
@@ -253,7 +255,7 @@ def leftovers(machine):
 def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
     @Setup(interval=4).run
     async def _(deployment):
-        await (machine := Machine(deployment.world)).start(**deployment.settings)
+        await (machine := Machine(deployment.world)).start(**deployment.settings | {"restore": None})
         await put(machine, "a")
         await trio.sleep(6)
         await machine.kill()
@@ -273,8 +275,10 @@ def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("share", "bases"), [(1.9, 0), (2, 1)])
-def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(share, bases, monkeypatch):
+@pytest.mark.parametrize(("share", "bases"), [(0.9, 0), (2, 1)])
+def test_a_start_keeps_the_hold_and_its_first_write_waits_for_a_base_only_after_a_long_replay(
+    share, bases, monkeypatch
+):
     patch_data_version(monkeypatch)
 
     @Setup().run
@@ -285,6 +289,7 @@ def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(sh
         stored = deployment.world.objects().keys()
         monkeypatch.setattr(ShippingRules, "replay_share", lambda *_: share)
         machine = await deployment.start_another()
+        await put(machine, "b")
 
         assert sum(name.endswith(".base") for name in deployment.world.objects().keys() - stored) == bases
         status = machine.node.status()

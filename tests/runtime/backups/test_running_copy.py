@@ -16,7 +16,7 @@ from tests.guarantees.restore_on_start.world import Threads
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, save
 from tests.runtime.backups.fake_node import FakeNode, store_names
 from tests.runtime.node.mock_time import on_mock_time
-from tests.support.memory_store import URL, MemoryStore, use_memory_store
+from tests.support.memory_store import MemoryStore, use_memory_store
 
 OWN = CLUSTER.hex()[:8]
 TIMELINE = Timeline(1, CLUSTER.hex(), counts_as_write=False)
@@ -201,18 +201,3 @@ async def test_a_scheduled_backup_prunes_the_histories_of_idle_starts(tmp_path):
     await target.prune(await save(target, 5))
 
     assert sum(name.endswith(".history") for name in MemoryStore.objects) == HISTORIES_KEPT
-
-
-@pytest.mark.parametrize("restore", [URL, None])
-@on_mock_time
-async def test_only_restore_on_start_checks_that_the_last_backup_is_still_there(tmp_path, restore, caplog, monkeypatch):
-    async def refuse(_):
-        raise PermissionError
-
-    target = target_of(with_timeline(FakeNode(tmp_path, 5, restore=restore)))
-    assert await target.has_lost(5) == bool(restore)
-    await save(target, 5)
-    assert (await target.has_lost(5), caplog.text) == (False, "")
-
-    monkeypatch.setattr(MemoryStore, "names", refuse)
-    assert (await target.has_lost(5), "cannot check" in caplog.text) == (False, bool(restore))

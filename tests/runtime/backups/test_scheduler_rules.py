@@ -36,7 +36,7 @@ class Target:
 
     def __init__(self):
         self.files, self.started, self.errors, self.deletions, self.incomplete = [], [], {}, [], set()
-        self.seconds, self.conflict, self.is_lost = 0.03, None, False
+        self.seconds, self.conflict = 0.03, None
 
     async def _call(self, method):
         await trio.lowlevel.checkpoint()
@@ -52,9 +52,6 @@ class Target:
 
     async def has(self, revision):
         return any(file.revision == revision for file in self.files)
-
-    async def has_lost(self, revision):
-        return self.is_lost
 
     async def save(self, blocks, confirm):
         self.started.append(trio.current_time())
@@ -367,42 +364,38 @@ async def test_a_problem_after_a_good_backup_counts_as_a_failure(conflict, error
 
 
 @pytest.mark.parametrize(
-    ("options", "writes", "stored", "is_lost", "is_needed"),
+    ("options", "writes", "stored", "is_needed"),
     [
-        ({}, 0, [], False, False),
-        ({}, 0, [], True, False),
-        ({}, 1, [], False, True),
-        ({"restored": 5}, 5, [], False, False),
-        ({"restored": 5}, 5, [], True, True),
-        ({"restored": 5}, 6, [], False, True),
-        ({}, 5, [4], False, True),
-        ({}, 5, [5], False, False),
-        ({}, 5, [7], False, False),
+        ({}, 0, [], False),
+        ({}, 1, [], True),
+        ({"restored": 5}, 5, [], False),
+        ({"restored": 5}, 6, [], True),
+        ({}, 5, [4], True),
+        ({}, 5, [5], False),
+        ({}, 5, [7], False),
     ],
 )
 @on_mock_time
-async def test_a_final_backup_is_written_unless_one_has_the_writes(options, writes, stored, is_lost, is_needed):
+async def test_a_final_backup_is_written_unless_one_has_the_writes(options, writes, stored, is_needed):
     """It needs no quorum. Two commands that are no writes have raised the revision."""
     member = Member(**options)
     member.last_write, member.revision, member.has_quorum, member.leader = writes, writes + 2, False, None
     member.target.files = [BackupFile("stored", 0, revision, 1, 1) for revision in stored]
-    member.target.is_lost, member.target.incomplete = is_lost, {"a", "b"}
+    member.target.incomplete = {"a", "b"}
 
     assert await member.finish() is None
     assert len(member.target.files) - len(stored) == is_needed
     assert member.target.incomplete == ({"b"} if is_needed else {"a", "b"})
 
 
-@pytest.mark.parametrize("saved_by", ["another member", "flush", "an unrecorded backup"])
+@pytest.mark.parametrize("saved_by", ["another member", "an unrecorded backup"])
 @on_mock_time
 async def test_a_member_remembers_that_its_writes_are_saved(saved_by):
     member = Member()
     other = Member(beside=member)
     member.write()
     other.write()
-    if saved_by == "flush":
-        await member.scheduler.flush(None)
-    elif saved_by == "another member":
+    if saved_by == "another member":
         await run_for(1, other.run)
     else:
         member.delay_s = 1
@@ -476,19 +469,13 @@ async def test_a_final_backup_follows_the_last_write_and_survives_a_cancellation
 
 
 @on_mock_time
-async def test_a_flush_interrupts_the_schedule_for_the_pause_and_the_final_backup_ends_it():
+async def test_the_final_backup_ends_the_schedule():
     member = Member()
     member.target.seconds = 1000
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(member.run)
             await trio.sleep(1)
-            with member.scheduler.paused():
-                assert await member.scheduler.flush(None) is None
-                with member.scheduler.paused():
-                    await trio.sleep(2)
-                await trio.sleep(2.5)
-            await trio.sleep(2)
             assert await member.finish() is None
 
-    assert member.target.started == [0, 6]
+    assert member.target.started == [0]

@@ -53,7 +53,7 @@ async def test_damaged_renamed_and_foreign_backups_are_not_found(target):
 
     assert await target.find(0, 10 * SECOND) == backup
     assert [revision for revision in (0, 1, 5) if await target.has(revision)] == [1]
-    assert (await target.has_lost(7), await target.find_conflict()) == (False, None)
+    assert await target.find_conflict() is None
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from huton._runtime.backups.timeline import OwnTimeline
 from huton._runtime.node.restore import Origin
 from huton.core.archive.history import History, Timeline, history_path
 from huton.core.archive.prefix import CLAIM_SIZE
+from huton.errors import CommandFailed
 from tests.runtime.backups.disk import CLUSTER
 from tests.runtime.backups.fake_node import FakeNode, store_names
 from tests.runtime.node.mock_time import EPOCH_S, on_mock_time
@@ -105,23 +106,13 @@ async def test_a_member_adopts_the_timeline_that_another_has_begun(tmp_path, is_
     assert (await timeline_of(node).get_history()).timeline.floor == 3
 
 
-@pytest.mark.parametrize(("holds", "seconds"), [(0, 10), (1, 0.25)])
-@on_mock_time
-async def test_a_stopping_node_does_not_wait_for_the_result_that_it_holds(tmp_path, holds, seconds):
-    node = FakeNode(tmp_path)
-    node.driver.holds, node.reply_s = holds, 10
-
-    assert await timeline_of(node).get_history()
-    assert trio.current_time() == seconds
-
-
 @on_mock_time
 async def test_a_command_that_was_not_applied_in_time_is_a_temporary_failure(tmp_path):
     async def submit_late(encode):
-        await trio.sleep_forever()
+        raise CommandFailed("has-timeline", "another member was faster")
 
     node = FakeNode(tmp_path)
-    node.driver.holds, node.submit = 1, submit_late
+    node.submit = submit_late
     with pytest.raises(BlockingIOError):
         await timeline_of(node).get_history()
 
@@ -144,8 +135,7 @@ async def test_a_copy_neither_begins_a_timeline_nor_uses_the_archive(tmp_path):
     [
         ({}, None, False, False),
         ({}, ORIGIN, False, True),
-        ({"restore": URL}, None, False, True),
-        ({"restore": URL}, None, True, False),
+        ({}, ORIGIN, True, False),
         ({"members": "ab"}, ORIGIN, False, False),
     ],
 )
@@ -156,7 +146,7 @@ async def test_a_restored_sole_member_stores_its_new_history_at_once(
     node = FakeNode(tmp_path, FIRST, **settings)
     node.pending += [begin_command(FIRST)] * has_timeline
 
-    assert await timeline_of(node, origin).reserve_numbers() == is_reserved
+    await timeline_of(node, origin).reserve_numbers()
     assert (history_path(Timeline(FIRST, CLUSTER.hex()).name) in MemoryStore.objects) == is_reserved
     assert trio.current_time() == 0
 
@@ -168,10 +158,11 @@ async def test_a_start_waits_a_few_heartbeats_for_a_version_with_timelines(tmp_p
         await trio.sleep(heartbeats * node.config.heartbeat_interval)
         node.configuration.version = 11
 
-    (node := FakeNode(tmp_path, restore=URL)).configuration.version = 10
+    (node := FakeNode(tmp_path, FIRST)).configuration.version = 10
     async with trio.open_nursery() as nursery:
         nursery.start_soon(upgrade)
-        assert await timeline_of(node).reserve_numbers() == is_reserved
+        await timeline_of(node, ORIGIN).reserve_numbers()
+        assert any(name.endswith(".history") for name in MemoryStore.objects) == is_reserved
 
 
 @pytest.mark.parametrize(

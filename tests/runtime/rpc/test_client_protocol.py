@@ -434,7 +434,7 @@ def test_writes_that_get_no_session_are_not_in_doubt(error: str, expected: type)
     client.calls.expire(TIMEOUT)
 
     assert client.result_types() == {b"a": expected, b"b": expected}
-    assert (client.sent_messages(), client.calls.has_written) == ([], False)
+    assert client.sent_messages() == []
 
 
 def test_a_write_that_waits_for_a_leader_to_open_its_session_is_sent_once() -> None:
@@ -473,7 +473,6 @@ def test_only_an_applied_write_renews_the_session(error: str, is_renewed: bool) 
 
     assert (client.sent_calls() == [b"b"]) == is_renewed
     assert (client.calls.session is not None) == is_renewed
-    assert client.calls.has_written
 
 
 def test_an_idle_session_is_not_ended_under_a_pending_write() -> None:

@@ -217,7 +217,7 @@ def test_new_directory_is_private(tmp_path: Path, launched, is_agent: bool) -> N
 def test_all_files_of_a_group_directory_are_open_to_the_group(directory: SharedDirectory, launched) -> None:
     directory.ensure_process(CONFIG)
     directory.claim_for_agent(shared=True)
-    directory.confirm_final_backup()
+    directory.record_saving(saves_each_write=True)
     directory.listen().close()
 
     names = [STANDBY_FILE, LOG_FILE, OWNER_FILE, AGENT_FILE, SAVED_FILE, SOCKET_FILE]
@@ -258,12 +258,14 @@ def test_owner_is_unknown_until_it_has_written_its_id(directory: SharedDirectory
     assert (directory.owner_pid(), directory.describe_owner().startswith("the process that")) == (None, True)
 
 
-def test_final_backup_replaces_an_earlier_confirmation(directory: SharedDirectory) -> None:
+def test_owner_replaces_the_confirmation_for_older_programs(directory: SharedDirectory) -> None:
     (directory.path / SAVED_FILE).write_text("1\n")
-    directory.confirm_final_backup()
-    SharedDirectory(directory.path / "gone").confirm_final_backup()
+    directory.record_saving(saves_each_write=True)
+    SharedDirectory(directory.path / "gone").record_saving(saves_each_write=True)
 
-    assert directory.saved_pid() == os.getpid()
+    assert int((directory.path / SAVED_FILE).read_text()) == os.getpid()
+    directory.record_saving(saves_each_write=False)
+    assert not (directory.path / SAVED_FILE).exists()
 
 
 def test_lock_on_a_deleted_or_replaced_file_is_no_standby_lock(directory: SharedDirectory) -> None:

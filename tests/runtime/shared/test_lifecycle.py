@@ -164,14 +164,6 @@ def test_wanted_successor_takes_the_place_of_an_heir() -> None:
     assert node.wait(10) == {SETTLE_S: AskForSuccessor(UPGRADED, STOPPING_S_MAX - SETTLE_S)}
 
 
-def test_stopping_program_delays_the_heir_but_not_forever() -> None:
-    node = Node(RUNNING)
-    node.sigterm()
-    node.stopping["program"] = START
-
-    assert list(node.wait(STOPPING_S_MAX + 1)) == [STOPPING_S_MAX]
-
-
 @pytest.mark.parametrize(
     ("successor", "is_accepted"), [(RUNNING, True), (OTHER_USER, True), (OTHER_PORT, False), (TOO_OLD, False)]
 )

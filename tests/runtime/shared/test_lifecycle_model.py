@@ -123,7 +123,6 @@ class Directory(RuleBasedStateMachine):
     def detach(self, index):
         self.lifecycle.leave(self.now, program := self.programs.pop(index % len(self.programs)))
         del self.lifecycle.programs[program], self.lifecycle.process_ids[program]
-        self.lifecycle.stopping.pop(program, None)
         self.changed_at, self.moves = self.now, 0
 
     def wait(self, seconds):
@@ -135,7 +134,6 @@ class Directory(RuleBasedStateMachine):
                     self.hand_over(launcher, launcher, stopping_s)
                 case AskForHeir(deployments, stopping_s):
                     assert self.now - self.terminated_at >= HEIR_DELAY_S, "a quick stop needs no handover"
-                    assert not self.lifecycle.stopping, "restore on start protects a draining program"
                     for launcher in self.programs:
                         if launcher.deployment in deployments and (heir := launcher.inherit(self.node)):
                             self.moves = -1
@@ -149,9 +147,6 @@ class Directory(RuleBasedStateMachine):
                     self.node = self.lifecycle = None
 
     def hand_over(self, successor, launcher, stopping_s):
-        if self.lifecycle.has_stopping_program(self.now):
-            self.is_told = True  # The successor waits.
-            return
         old, handover = self.node, self.lifecycle.successor_ready(successor.deployment)
         assert successor.target or not restores_on_start(old.config), "restore on start keeps its backups"
         assert handover.needs_final_backup == (old.target not in (None, successor.target)), "a target gets all writes"
@@ -197,7 +192,6 @@ class Directory(RuleBasedStateMachine):
         self.detach(index)
         departure = self.lifecycle.release(has_live_client=bool(self.programs))
         assert (departure is Departure.EXIT) == (not self.programs), "only the last program ends the node"
-        assert departure is not Departure.CONTINUE or not restores_on_start(self.node.config), "a stop loses nothing"
         if departure is Departure.EXIT:
             self.node = self.lifecycle = None
         self.wait(seconds)
@@ -220,7 +214,6 @@ class Directory(RuleBasedStateMachine):
         """The node and the *count* oldest programs get SIGTERM. Those drain for *seconds*."""
         self.draining, self.is_in_stopping_service, self.terminated_at = self.programs[:count], True, self.now
         self.lifecycle.terminate(self.now)
-        self.lifecycle.stopping.update({each: self.now for each in self.draining if restores_on_start(each.config)})
         self.wait(1)
         assert self.programs or self.node is None, "after SIGTERM, an unused node exits at once"
         self.wait(seconds)

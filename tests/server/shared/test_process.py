@@ -20,9 +20,9 @@ from huton._runtime.node.version_hold import VersionHold
 from huton._runtime.shared import directory as shared_directory
 from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S
 from huton._runtime.shared.directory import (
-    CLOSING_PREFACE,
     HANDOVER_FILE,
     LOG_FILE,
+    SAVED_FILE,
     SOCKET_FILE,
     STANDBY_FILE,
     STOPPING_FILE,
@@ -35,7 +35,7 @@ from huton._util.version import DATA_VERSION
 from huton.config import make_directory_config
 from huton.core.wire.rpc import RPC_VERSION, ClientHello, encode_client_frame
 from tests.guarantees.shared_directory.host import Host, NodeProcess
-from tests.guarantees.shared_directory.programs import messages, protected, read_restored, start_idle
+from tests.guarantees.shared_directory.programs import messages, protected, start_idle
 from tests.support.tls import make_tls
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
@@ -128,7 +128,7 @@ def test_node_outlasts_a_killed_program_briefly_and_leaves_no_socket(host):
         owner = host.owner
         await trio.sleep(2.5)
 
-        assert (SharedDirectory(host.data).saved_pid(), leftovers(host)) == (owner.pid, [])
+        assert (int((host.data / SAVED_FILE).read_text()), leftovers(host)) == (owner.pid, [])
 
 
 @pytest.mark.parametrize(
@@ -218,31 +218,8 @@ def test_process_that_cannot_open_the_node_exits_after_its_last_program(host, fa
         assert (len(faults.attempts), leftovers(host), host.records) == (1, [], [])
 
 
-@pytest.mark.parametrize("can_open", [True, False])
-def test_standby_backs_up_a_crashed_node_although_no_program_is_left(host, faults, monkeypatch, can_open):
-    """If it cannot, the remaining socket tells the next process that the backup is still due."""
-    monkeypatch.setattr(process, "REOPEN_TIMEOUT_S", IDLE_TIMEOUT_S + 3)
-
-    async def write_and_crash():
-        async with host.open(**protected(host)) as node:
-            await trio.sleep(1.5)
-            await node.bucket("b").set("k", b"last")
-            faults.at_start = [partial(trio.sleep, IDLE_TIMEOUT_S + (2 if can_open else 4))]
-            host.owner.kill()
-            host.kernel.find(os.getpid()).kill()
-            await trio.sleep_forever()
-
-    @host.run
-    async def _():
-        await host.start(write_and_crash).ended.wait()
-        await trio.sleep(IDLE_TIMEOUT_S + 5)
-
-        assert leftovers(host) == ([] if can_open else [STOPPING_FILE])
-        assert await read_restored(host, "k") == (b"last" if can_open else None)
-
-
-def test_node_without_restore_on_start_removes_the_socket_of_a_crashed_one(host):
-    """Otherwise, programs would wait for its backup."""
+def test_node_removes_the_socket_for_backups_that_an_older_release_has_left(host):
+    """Otherwise, that release's programs would wait for a reply."""
 
     @host.run
     async def _():
@@ -579,90 +556,3 @@ def test_data_version_is_pinned_from_the_first_message_of_an_older_program(host,
         while not pins:  # on virtual time
             await trio.sleep(0.01)
         assert (pins, directory.owner_pid()) == ([True], host.owner.pid)
-
-
-# ------------------------------------------------------------------ programs that stop
-
-
-@pytest.mark.parametrize(
-    ("preface", "is_client", "crash_age_s", "is_closing"),
-    [
-        pytest.param(CLOSING_PREFACE, True, None, True, id="close"),
-        pytest.param(b"", True, None, False, id="SIGTERM"),
-        pytest.param(b"", False, 1, False, id="SIGTERM before the program has reconnected"),
-    ],
-)
-def test_writes_need_the_storage_only_until_a_terminated_program_is_gone(
-    host, preface, is_client, crash_age_s, is_closing
-):
-    settings, has_reply = protected(host) | {"backup_log_interval": 30}, trio.Event()
-
-    async def stop():
-        with connect(host, STOPPING_FILE) as request:
-            await request.send(preface)
-            assert await request.recv(100) == b"\n"
-            has_reply.set()
-            await trio.sleep_forever()
-
-    async def open_and_stop():
-        async with host.open(**settings):
-            await stop()
-
-    async def writes_without_storage(node):
-        host.machine.requests_left = 0
-        try:
-            return bool(await node.bucket("b").increment("n"))
-        except huton.OutcomeUnknown:
-            return False
-        finally:
-            host.machine.repair()
-
-    @host.run
-    async def _():
-        async with host.open(**settings, request_timeout=60) as node:
-            await trio.sleep(1)
-            if crash_age_s:
-                host.owner.kill()
-                await trio.sleep(crash_age_s)
-            program = host.start(open_and_stop if is_client else stop)
-            await has_reply.wait()
-            await trio.sleep(2)
-            assert await writes_without_storage(node) == is_closing
-            program.kill()
-            await trio.sleep(process.KILL_DELAY_S_MAX + 0.2)
-            assert await writes_without_storage(node)
-
-
-def test_handover_waits_for_a_terminated_program(host, monkeypatch):
-    monkeypatch.setattr(process, "DRAIN_POLL_S", 0.1)
-
-    async def drain():
-        async with host.open(**protected(host)):
-            await host.back_up_on_sigterm(**protected(host))
-            await trio.sleep_forever()
-
-    @host.run
-    async def _():
-        await start_idle(host, **protected(host))
-        owner, program = host.owner, host.start(drain)
-        await start_idle(host, **protected(host), **NEW)
-        await trio.sleep(SETTLE_S + 3)
-        assert (host.owner, len(host.nodes)) == (owner, 3)
-        program.kill()
-        await owner.ended.wait()
-
-        assert process.KILL_DELAY_S_MAX <= owner.ended_at - program.ended_at < process.KILL_DELAY_S_MAX + 0.5
-        assert SharedDirectory(host.data).saved_pid() is None, "only an owner that has closed the node confirms"
-
-
-def test_last_program_learns_that_the_final_backup_has_failed(host):
-    @host.run
-    async def _():
-        with pytest.raises(huton.StorageError, match="final backup failed"):  # closing raises
-            async with host.open(**protected(host)) as node:
-                await trio.sleep(1)
-                host.machine.requests_left = 0
-                await node.bucket("b").set("k", b"last")
-                count = len(host.kernel.processes)
-
-        assert (SharedDirectory(host.data).saved_pid(), len(host.kernel.processes)) == (None, count)
