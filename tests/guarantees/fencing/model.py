@@ -11,6 +11,7 @@ from itertools import count
 from math import inf
 from pathlib import Path
 from random import Random
+from shutil import ignore_patterns
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
@@ -76,7 +77,7 @@ class Instance:
 
     Attributes:
         node: while the program is in its block.
-        disturbed_at: the last time at which it had a fault, or met another start.
+        is_disturbed: whether it has had a fault, or has met another start.
     """
 
     def __init__(self, model, data, *, is_writer, is_shared):
@@ -169,7 +170,6 @@ class Deployment:
         seen: the keys whose writes were acknowledged, or that a read has returned.
         writes: the times at which each acknowledged write began and ended.
         numbers: the acknowledged values of a counter.
-        copies: disks of which no process has ever run on this copy.
     """
 
     def __init__(self, root, setup, is_verbose):
@@ -184,6 +184,7 @@ class Deployment:
             "backup_keep": 1,
         }
         self.instances, self.seen, self.writes, self.numbers = [], {}, {}, set()
+        self._copies = count()
         self._sampling, self._stepped_at, self._stepped = Random(setup.seed), 0, trio.Event()
 
     async def take(self, steps):
@@ -274,7 +275,10 @@ class Deployment:
         disk = self.random.choice([used[-1], *used])
         if self.random.random() < 0.7:
             return disk
-        return shutil.copytree(disk, self._new_disk(), ignore=shutil.ignore_patterns("shared.*"))
+        return self._copy(disk)
+
+    def _copy(self, disk):
+        return shutil.copytree(disk, self.host.root / f"copy{next(self._copies)}", ignore=ignore_patterns("shared.*"))
 
     def _start(self, data, *, is_writer):
         for each in self.running[:-2]:
@@ -300,14 +304,17 @@ class Deployment:
         else:
             self._start(start[0], is_writer=start[1])
 
+    async def _start_alone(self):
+        """Return a new instance that has written, or None. All others are killed."""
+        for each in self.instances:
+            each.kill()
+        await self.settle()
+        return next(iter(self.running), None)
+
     @step(2)
     async def run_report(self):
         """A job that only reads starts beside production, which continues after it."""
-        await self.settle()
-        production = self.instances[-1]
-        for each in self.instances[:-1]:
-            each.kill()
-        if production.is_open:
+        if production := await self._start_alone():
             job = await self._open(self._new_disk(), is_writer=False)
             await trio.sleep(self.random.choice([0, 0.5, 3, 40]))
             job.close()
@@ -365,6 +372,40 @@ class Deployment:
             await trio.sleep(self.random.uniform(0.2, 1))
             if self.random.random() < 0.5:
                 each.kill()
+
+    @step(4)
+    async def show_late_segment(self):
+        """A segment arrives after a successor has restored, and a job reads it. The successor's may arrive later."""
+
+        async def hold_segment(instance):
+            machine, held = self._disturb(instance), len(self.host.in_flight)
+            machine.delay_rate, machine.delayed = 1, ".segment"
+            with trio.move_on_after(3):
+                while len(self.host.in_flight) == held:
+                    await trio.sleep(0.05)
+            if self.random.random() < 0.5:
+                instance.kill()
+
+        self.host.deliver()
+        if self.setup.storage == "directory" or not (first := await self._start_alone()):
+            return
+        await trio.sleep(0.1)
+        snapshot = self._copy(first.data)
+        await hold_segment(first)
+        late = self.host.in_flight[:1]
+        kind = self.random.choice([None, "reader", "held writer", "copy"])
+        if kind == "held writer":
+            await hold_segment(self._start(self._new_disk(), is_writer=True))
+        elif kind:
+            await self._open(snapshot if kind == "copy" else self._new_disk(), is_writer=kind == "copy")
+            await trio.sleep(0.2)
+        for arrive in late:
+            arrive()
+        job = await self._open(self._new_disk(), is_writer=False)
+        await trio.sleep(0.2)
+        job.close()
+        self.host.deliver()
+        await trio.sleep(4)
 
     @step(3)
     async def deliver(self):

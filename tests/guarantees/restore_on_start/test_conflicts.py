@@ -77,5 +77,3 @@ def test_a_node_replaces_the_base_that_was_deleted_with_its_rival(crashes):
             assert await loses_lag(new, 70)
         await (new.kill() if crashes else new.stop())
         assert await (await deployment.start_another()).node.bucket("b").get("count") == b"3"
-
-

@@ -150,7 +150,8 @@ class Machine:
         requests: the number of requests to object storage, by kind.
         requests_left: after this many more requests, the machine no longer reaches the backups.
         failure_rate: the fraction of requests that fail before then. Half of them take effect.
-        delay_rate: the fraction of uploads and deletions in object storage that fail, but stay in flight.
+        delay_rate, delayed: the fraction of uploads and deletions in object storage that fail, but stay in flight, and
+            the end of their objects' names.
         latency_s: the additional time that each request takes.
         free_bytes: the free space that the disk reports.
     """
@@ -164,7 +165,7 @@ class Machine:
 
     def repair(self):
         self.requests_left, self.failure_rate, self.latency_s, self.free_bytes = float("inf"), 0, 0, DISK_BYTES
-        self.delay_rate = 0
+        self.delay_rate, self.delayed = 0, ""
 
     def next_request_fails(self):
         self.requests_left -= 1
@@ -298,7 +299,7 @@ class Bucket:
             )
 
         world, machine = self._world, current_machine.get()
-        if machine.delay_rate and world.random.random() < machine.delay_rate:
+        if machine.delay_rate and file.name.endswith(machine.delayed) and world.random.random() < machine.delay_rate:
             world.in_flight.append(take_effect)
             raise OSError("kind: Timeout")
         take_effect()

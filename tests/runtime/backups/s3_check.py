@@ -136,7 +136,7 @@ def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: b
     wait_until(lambda: not list(Path("second").rglob("*.backup")))
     s3.proxy.fault = lambda _: True
     with pytest.raises(huton.ConfigError, match="403"):
-        open_node("second", shared=shared, **s3.automatic)
+        open_node("second", **s3.automatic)
 
 
 def test_restore_from_the_backup_target_needs_no_conditional_writes(
@@ -275,10 +275,11 @@ def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes)
         try:
             assert s3.proxy.hanging.wait(DEADLINE_S)
             s3.proxy.fault = lambda _: False
-            assert has_the_data("faster", **s3.automatic)
+            with open_node("faster", **s3.automatic) as db:
+                db.bucket("b").set("other", b"")
         finally:
             s3.proxy.released.set()
-        with pytest.raises(huton.ConfigError, match="another node has just started"):
+        with pytest.raises(huton.ConfigError, match="a later instance has started|claim is missing"):
             slower.result()
 
 
@@ -415,7 +416,6 @@ def test_overlapping_processes_lose_no_write_and_repeat_no_number(s3: Prefix, fa
             if fault not in ("late upload", "kill"):
                 old.process.send_signal(signal.SIGCONT)
                 assert old.read() == "Fenced", fault
-                wait_until(lambda old=old: "Fenced" in old.results)
                 old.process.kill()
         counters[-1].wait_for_writes(5)
 

@@ -1,0 +1,22 @@
+"""Fixed seeds of the model. ``python -m tests.guarantees.fencing`` tries others."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from huton.sim.mutation.mutants import read_mutants
+from tests.guarantees.fencing.broken import MUTANTS
+from tests.guarantees.fencing.model import check_history, draw_history
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
+
+
+@pytest.mark.parametrize("seed", [*range(3), *[pytest.param(each, marks=pytest.mark.long) for each in range(3, 15)]])
+def test_every_acknowledged_write_is_restorable_at_every_instant(seed):
+    check_history(*draw_history(seed))
+
+
+def test_each_mutant_applies_to_the_code():
+    assert read_mutants(MUTANTS)
