@@ -151,7 +151,7 @@ SAFEGUARDS = {
     "handover of a shared node": "runtime/shared/test_handover.py::test_node_stays_if_its_successor_fails",
     "final backup": "api/test_exit_backup.py::test_a_failed_final_backup_reaches_standard_error[True]",
     "durable writes": "runtime/backups/test_fence.py::test_a_write_is_invisible_until_the_storage_has_it",
-    "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes_and_reads_of_an_earlier_one[s3]",
+    "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes",
     "resumption": "runtime/backups/test_fence.py::test_an_instance_resumes_after_jobs_that_only_read[a-s3]",
     "writes during a stop": "guarantees/restore_on_start/test_lifecycle.py::test_write_of_a_stopping_node_fails_unless",
     "no restore over writes": (

@@ -109,6 +109,7 @@ class BackupScheduler:
         self._saved = restored or 0
         self._running = trio.Lock()
         self._scope = trio.CancelScope()
+        self._is_finished = False
         # The current interval's backup, until the old ones are deleted.
         self._unpruned: BackupFile | None = None
 
@@ -118,9 +119,10 @@ class BackupScheduler:
         Raises:
             ClosedResourceError: the node is closed.
         """
-        with self._scope:
-            async with self._running:
-                await self._run()
+        if not self._is_finished:
+            with trio.CancelScope() as self._scope:
+                async with self._running:
+                    await self._run()
 
     async def finish(
         self, drain_writes: Callable[[], Awaitable[None]], ship_log: Callable[[], Awaitable[bool]] | None = None
@@ -131,6 +133,7 @@ class BackupScheduler:
             drain_writes: makes the node refuse new writes, and waits for the pending ones.
             ship_log: see ``_flush``.
         """
+        self._is_finished = True
         with trio.CancelScope(shield=True):
             reason = await self._flush(ship_log, drain_writes)
         if reason is None:

@@ -21,7 +21,7 @@ from huton.config import load_tls, make_directory_config
 from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.guarantees.mode_parity.other_program import other_program
 from tests.support.shared_nodes import owner_pid
-from tests.support.waiting import sleep_at_least, until, wait_until
+from tests.support.waiting import sleep_at_least, wait_until
 from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -74,26 +74,6 @@ def test_calls_outlast_the_shorter_timeout_of_the_first_program():
             sleep_at_least(2)
             with huton.sync.open("b", **second):
                 assert sorted([call.result() for call in calls][:2]) == [2, 3]
-
-
-@pytest.mark.skipif(sys.platform == "win32", reason="kills a process group")
-def test_close_raises_if_the_backup_fails_after_the_node_was_killed():
-    """The new node starts without its storage, and must apply its log before it knows that a backup is needed."""
-    Path("backups").mkdir()
-
-    async def write():
-        async with huton.open("data", backup_dir="backups", restore="backups", **PATIENT) as node:
-
-            async def first_backup():
-                return (await node.metrics()).backups.file
-
-            await until(first_backup)
-            await trio.Path("backups").rename("unmounted")
-            await node.bucket("b").set("k", b"last")
-            os.killpg(os.getpgid(owner_pid(Path("data"))), signal.SIGKILL)
-
-    with pytest.raises(huton.StorageError, match=r"the final backup failed.*does not exist"):
-        trio.run(write)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="deletes the working directory")

@@ -140,7 +140,8 @@ def test_a_start_with_backups_verifies_the_state_once(monkeypatch):
 
     @Setup().run
     async def _(deployment):
-        await run_job(machine := Machine(deployment.world), deployment.settings, "a")
+        await run_job(Machine(deployment.world), deployment.settings, "a")
+        await run_job(machine := Machine(deployment.world), deployment.settings, "b")
         monkeypatch.setattr(LmdbStorage, "check_state", check_state)
         await machine.start(**deployment.settings)
         assert len(checks) == 1
@@ -349,7 +350,7 @@ def test_a_rollback_that_was_never_stored_is_refused_once_a_later_instance_has_w
 
     @Setup(log_interval=None, interval=4).run
     async def _(deployment):
-        await run_job(Machine(deployment.world), deployment.settings, "a")
+        await run_job(Machine(deployment.world), deployment.settings | {"restore": None}, "a")
         restored = await restore_by_name(deployment)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ObjectStore, "upload", refuse)
@@ -401,7 +402,7 @@ def test_a_directory_that_began_beside_unrelated_backups_is_refused():
         with pytest.raises(huton.ConfigError, match="without restore on start has written"):
             await other.start(**deployment.settings)
         await run_job(other, deployment.settings | {"restore": None})
-        with pytest.raises(huton.ConfigError, match="could not choose"):
+        with pytest.raises(huton.ConfigError, match="2 clusters"):
             await other.start(**deployment.settings)
         assert await choices(deployment) == {frozenset("ab"), frozenset("x")}
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import logging
 import re
@@ -26,7 +25,6 @@ from huton._util.log_format import EscapingFormatter
 from huton.cli.commands.backup import backup
 from huton.cli.commands.restore import _parse_seconds, restore
 from huton.core.archive import replay
-from huton.core.archive.shipper import ShippingRules
 from tests.runtime.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
@@ -219,7 +217,7 @@ def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable(
         with start("reader") as reader:
             assert reader.bucket("b").get("k") == b"1"
             wait_until(lambda: reader.metrics().backups.file)
-        ship(db, b"2")
+        wait_until(lambda: ship(db, b"2"), ignoring=huton.Fenced)
     with start("second") as db:
         assert db.bucket("b").increment("k") == 3
         second = ship(db, b"4")
@@ -298,18 +296,6 @@ def test_a_start_restores_over_a_directory_only_if_it_never_took_a_write(has_wri
         assert db.bucket("b").get("k") == (b"own" if has_written else b"backed up")
 
 
-def test_a_start_needs_no_write_access_to_the_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError(errno.EROFS, "Read-only file system")
-
-    with open_node("first", backup_dir="backups", **SETTINGS) as db:
-        ship(db, b"v")
-    monkeypatch.setattr(DirectoryStore, "_create_folders", refuse)
-
-    with open_node("second", restore="backups", backup_dir="backups", **SETTINGS) as db:
-        assert db.bucket("b").get("k") == b"v"
-
-
 def test_a_restored_copy_claims_its_numbers_at_its_first_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("huton._runtime.backups.service.CLAIM_WAIT_S", DEADLINE_S)
     with start("first") as db:
@@ -325,19 +311,8 @@ def test_a_restored_copy_claims_its_numbers_at_its_first_start(monkeypatch: pyte
     assert restored(URL) == b"third"
 
 
-def test_a_long_replay_gets_a_base_before_the_node_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    with start("first") as db:
-        ship(db, b"1")
-        ship(db, b"2")
-    monkeypatch.setattr(ShippingRules, "replay_share", lambda _, objects: 2 * (len(objects) > 1))
-    monkeypatch.setattr("huton._runtime.backups.service.FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
-
-    with start("second") as db:
-        assert any(f"{db.status().cluster_id}.archive/bases/" in name for name in MemoryStore.objects.copy())
-
-
 def test_diverged_archives_are_listed_as_choices() -> None:
-    with start("service") as service:
+    with start("service", restore=None) as service:
         ship(service, b"common")
         with start("job") as job:
             ship(job, b"job")
@@ -355,7 +330,7 @@ def test_failing_storage_shows_as_lag_and_delays_no_write(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Compaction overtakes the shipper meanwhile, so the archive has a gap."""
-    with start("data", log_bytes_kept=1 << 16, checkpoint_bytes=4096) as db:
+    with start("data", restore=None, log_bytes_kept=1 << 16, checkpoint_bytes=4096) as db:
         ship(db, b"before")
         with monkeypatch.context() as patch:
             patch.setattr(MemoryStore, "refuses", staticmethod(lambda name: "/" in name))

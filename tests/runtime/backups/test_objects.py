@@ -70,13 +70,13 @@ def test_process_that_only_reads_leaves_the_prefix_to_the_service(job_backs_up: 
             if job_backs_up:
                 wait_until(lambda: job.bucket("b").count() == 1)
                 wait_for_backup(job)
-        service.bucket("b").set("k", b"late")
+        wait_until(lambda: service.bucket("b").set("k", b"late"), ignoring=huton.Fenced)
 
     assert restored_value("replacement") == b"late"
 
 
 def test_diverged_nodes_both_back_up_and_the_operator_chooses() -> None:
-    with start("service", backup_interval=1) as service:
+    with start("service", backup_interval=1, restore=None) as service:
         wait_for_backup(service)
         with start("job") as job:
             job.bucket("b").set("k", b"job")

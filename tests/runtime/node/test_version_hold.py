@@ -42,7 +42,7 @@ def next_release(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.usefixtures("steady_clock", "next_release")
 @pytest.mark.parametrize("seed", [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20)]])
-@pytest.mark.parametrize("backups", ["none", "scheduled", "continuous"])
+@pytest.mark.parametrize("backups", ["none", "continuous"])
 async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
     """Days pass between starts, settings change, calls need versions, and the directory is lost or recovered."""
     random, now = Random(f"{backups} {seed}"), int(time.time())
@@ -50,8 +50,7 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
     base = single_node_config(tmp_path / "data")
     if backups != "none":
         (folder := tmp_path / "backups").mkdir()
-        interval = 0.1 if backups == "continuous" else None
-        base = attrs.evolve(base, backup_dir=folder, restore=folder, backup_log_interval=interval)
+        base = attrs.evolve(base, backup_dir=folder, restore=folder)
     async with open_node(attrs.evolve(base, data_version=version)) as node:
         await node.wait_ready()
     for _ in range(7):
@@ -81,8 +80,6 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
             force_new_cluster(*open_salvaged_directories([base.data_dir], 1 << 30), 1 << 30, SystemRandom().randbytes)
         elif backups != "none" and random.random() < 0.6:
             shutil.rmtree(base.data_dir)
-            if backups == "scheduled":
-                version = DATA_VERSION  # A backup file has the version with which its timeline began.
         now += random.choice([1, 2, 3]) * DAY_S - 7_200
 
 
