@@ -1,7 +1,7 @@
 ------------------------------ MODULE Fencing ------------------------------
 (***************************************************************************)
 (* Instances with restore on start overlap on one prefix:                  *)
-(* huton/core/archive/commits.py and huton/_runtime/backups/ownership.py.  *)
+(* huton/core/archive/commits.py and huton/_runtime/backups/fence.py.      *)
 (*                                                                         *)
 (* An instance has a claim and a timeline, both with its number. It is     *)
 (* idle until its first write. Any instance may pause or die at any step,  *)

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import huton
-from huton.core.archive import plan
+from huton.core.archive import commits, plan
 from tests.guarantees.restore_on_start.model import (
     SAMPLES,
     WITHOUT_TIMELINES,
@@ -231,6 +231,30 @@ def test_storage_and_requests_do_not_grow_with_restarts(restarts, warmup, monkey
         early, late = max(each[kind] for each in costs[:warmup]), max(each[kind] for each in costs[warmup:])
         print(f"{kind}: at most {early} in the first {warmup} starts, and {late} later")
         assert late <= 1.2 * early, kind
+
+
+def test_constant_writes_leave_few_objects_and_a_slow_restore_beside_them_succeeds(monkeypatch):
+    """The segments that the restore has listed are merged before it reads them."""
+    monkeypatch.setattr(commits, "MERGE_AFTER", 10)
+
+    async def keep_writing(node):
+        while True:
+            await node.bucket("b").increment("count")
+            await trio.sleep(0.1)
+
+    @Setup().run
+    async def _(deployment):
+        await deployment.write()
+        (operator := Machine(deployment.world)).latency_s = 2
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_writing, deployment.machine.node)
+            await trio.sleep(3)
+            result = await operator.command("restore", deployment.world.target, "--data-dir", operator.disk)
+            nursery.cancel_scope.cancel()
+
+        assert result.error is None
+        assert int(await deployment.machine.node.bucket("b").get("count")) > 80
+        assert len(deployment.world.objects()) < 40
 
 
 def test_busy_fleet_makes_fewer_listings_than_uploads():
