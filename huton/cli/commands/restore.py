@@ -190,7 +190,7 @@ async def _list(source: Path | str) -> list[dict[str, str]]:
     for archive in archives:
         if catalog := archive.catalog:
             rows += [(run[0].time_ms, run[-1].time_ms, archive.name) for run in catalog.ranges]
-            if catalog.last is not None and not any(run[-1] == catalog.last for run in catalog.ranges):
+            if catalog.last is not None and not any(run[-1].last == catalog.last.last for run in catalog.ranges):
                 print_warning(f"{archive.name} lacks an object, so its last writes cannot be restored")
     return [{"name": name, "from": format_time(start), "to": format_time(end)} for start, end, name in sorted(rows)]
 

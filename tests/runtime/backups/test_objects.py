@@ -47,7 +47,7 @@ def wait_for_error(db: huton.sync.Node, text: str) -> None:
 
 def test_each_replacement_has_the_last_write_whatever_the_clock_said() -> None:
     """The names of the first backups also disagree with their headers."""
-    with start("first") as db:
+    with start("first", restore=None) as db:
         wait_for_backup(db)
         db.bucket("b").set("k", b"1")
     for listed in list_backups(MemoryStore.objects):
@@ -101,7 +101,7 @@ def test_new_cluster_on_a_used_prefix_raises_an_alarm() -> None:
     with start("empty", restore=None) as db:
         wait_for_error(db, f"cluster {lost} has backups here")
 
-    with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{lost}-"):
+    with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{lost}"):
         start("restored")
 
 

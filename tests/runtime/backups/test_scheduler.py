@@ -90,7 +90,7 @@ def test_hung_backup_disk_delays_no_write_and_closing_gives_up(
 @pytest.mark.slow
 def test_close_names_a_lost_directory_instead_of_waiting_for_the_log(tmp_path: Path) -> None:
     (target := tmp_path / "backups").mkdir()
-    settings = {"restore": target, "backup_dir": target, "backup_log_interval": 5, "request_timeout": DEADLINE_S}
+    settings = {"backup_dir": target, "backup_log_interval": 5, "request_timeout": DEADLINE_S}
 
     async def main() -> None:
         async with huton.open(tmp_path / "data", shared=False, **settings) as db:
