@@ -262,6 +262,9 @@ def test_busy_fleet_makes_fewer_listings_than_uploads():
     async def _(deployment):
         fleet = await deployment.bootstrap_fleet()
         for number in range(150):
+            if number == 25:  # The members' starts make about 20 listings.
+                for machine in fleet:
+                    machine.requests.clear()
             await fleet[number % 3].node.bucket("b").increment("count")
             await trio.sleep(0.2)
 
