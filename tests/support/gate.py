@@ -153,7 +153,7 @@ SAFEGUARDS = {
     "durable writes": "runtime/backups/test_fence.py::test_a_write_is_invisible_until_the_storage_has_it",
     "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes",
     "resumption": "runtime/backups/test_fence.py::test_an_instance_resumes_after_jobs_that_only_read[a-s3]",
-    "writes during a stop": "guarantees/restore_on_start/test_lifecycle.py::test_write_of_a_stopping_node_fails_unless",
+    "overlapping instances": "guarantees/fencing/test_histories.py::test_every_acknowledged_write",
     "no restore over writes": (
         "guarantees/restore_on_start/test_lifecycle.py::test_directory_that_took_a_write_is_never"
     ),
@@ -185,13 +185,13 @@ SAFEGUARDS = {
     ),
     "first backup after an upgrade": (
         "guarantees/restore_on_start/test_lifecycle.py::"
-        "test_idle_upgraded_directory_may_overlap_with_its_successor[86400-None]"
+        "test_idle_upgraded_directory_may_overlap_with_its_successor[86400]"
     ),
     "conflicting backups": "guarantees/restore_on_start/test_conflicts.py::test_a_node_logs_the_conflict",
     "handover after SIGTERM": (
         "guarantees/restore_on_start/test_services.py::test_draining_program_of_a_stopping_container_loses_no_write"
     ),
-    "final backup after a crash": "guarantees/shared_directory/test_histories.py::test_close_backs_up_while_the_next",
+    "writes without a close": "guarantees/shared_directory/test_histories.py::test_acknowledged_write_needs_no_close",
     "cleanup of a stopped program": (
         "guarantees/mode_parity/test_stops.py::test_a_stopped_program_loses_nothing[cancellation-trio-shared]"
     ),

@@ -85,18 +85,22 @@ class ShippingRules:
         interval_ns: how long the leader lets a write wait for others.
         segment_bytes: a segment ends once its entries have this size.
         replay_max: a base is due early if a restore would replay more than this many entries; see ``replay_cost``.
+        base_bytes_per_entry: or more than one entry for each this many bytes of the last base.
         backoff_ns_max: the pause after a failed base doubles up to this.
     """
 
     interval_ns: int
     segment_bytes: int = 4 << 20
     replay_max: int = 200_000
+    base_bytes_per_entry: int = 50
     backoff_ns_max: int = 300 * 10**9
 
     def replay_share(self, objects: Sequence[Archived]) -> float:
         """Return the cost of replaying the *objects*, a base and its segments, as a share of the limit."""
         # Writing 50 bytes of a base costs about 1 % of committing an entry.
-        return replay_cost(objects) / max(self.replay_max, objects[0].size // 50) if objects else 0
+        return (
+            replay_cost(objects) / max(self.replay_max, objects[0].size // self.base_bytes_per_entry) if objects else 0
+        )
 
 
 class Spool(Protocol):

@@ -671,3 +671,20 @@ def test_long_keys_are_read_from_the_checkpoint(store: Store) -> None:
     store.checkpoint()
 
     assert [store.get(b"k" * length) for length in (*lengths, 2000)] == [*(b"%d" % length for length in lengths), None]
+
+
+def test_lease_permits_linearizable_reads_of_one_state_until_it_ends(store: Store, monkeypatch) -> None:
+    monkeypatch.setattr(mapped_reader, "boot_clock_ns", lambda: now)
+    now = 10
+    store.write({b"k": b"v"})
+    store.publish(is_linearizable=False)
+    assert store.get(b"k") is DECLINED
+
+    store.publisher.publish_lease(20)
+    assert store.get(b"k") == b"v"
+    now = 20
+    assert store.get(b"k") is DECLINED
+    store.publisher.publish_lease(30)
+    assert store.get(b"k") == b"v"
+    store.publish(is_linearizable=False)
+    assert store.get(b"k") is DECLINED
