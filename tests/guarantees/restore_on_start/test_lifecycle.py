@@ -270,4 +270,4 @@ def test_busy_fleet_makes_fewer_listings_than_uploads():
 
         requests = sum((machine.requests for machine in fleet), Counter())
         print(requests)
-        assert requests["list"] < requests["put"] < 50
+        assert requests["list"] < requests["put"] < 42
