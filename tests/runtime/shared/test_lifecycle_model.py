@@ -212,7 +212,9 @@ class Directory(RuleBasedStateMachine):
     @rule(count=st.integers(0, 2), seconds=st.sampled_from([30, 1]))
     def stop_service(self, count, seconds):
         """The node and the *count* oldest programs get SIGTERM. Those drain for *seconds*."""
-        self.draining, self.is_in_stopping_service, self.terminated_at = self.programs[:count], True, self.now
+        self.draining, self.is_in_stopping_service = self.programs[:count], True
+        if not self.lifecycle.is_terminating:  # The delay counts from the first signal.
+            self.terminated_at = self.now
         self.lifecycle.terminate(self.now)
         self.wait(1)
         assert self.programs or self.node is None, "after SIGTERM, an unused node exits at once"
