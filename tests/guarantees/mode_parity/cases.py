@@ -206,7 +206,9 @@ RUN_CASES = {
     "locked directory": Run(locked, huton.DirectoryLocked, "in use by"),
     "taken name": Run(joining("a"), huton.NameTaken, "taken"),
     "removed member": Run(joining("b"), huton.MemberRemoved, "removed", leave_cluster),
-    "failed final backup": Run(restoring, huton.StorageError, "the final backup failed", lose_backups),
+    "failed final backup": Run(
+        lambda stack: restoring(stack) | {"restore": None}, None, "the final backup failed", lose_backups
+    ),
 }
 
 # ---------------------------------------------------------------------- exceptions
@@ -268,6 +270,8 @@ EXCEPTION_CASES = {
     errors.AddressUnavailable: Injected(is_running=False),
     errors.BackupUnavailable: Injected(is_running=False),
     errors.NoSpace: Injected(is_running=False),
+    errors.StorageError: Injected(is_running=False),
+    errors.Fenced: REPLY,
     errors.DuplicateMember: Injected(is_running=True),
     errors.OutdatedCopy: Injected(is_running=True),
     errors.SafetyViolation: Injected(is_running=True, in_gate=True),
