@@ -85,18 +85,22 @@ class ShippingRules:
         interval_ns: how long the leader lets a write wait for others.
         segment_bytes: a segment ends once its entries have this size.
         replay_max: a base is due early if a restore would replay more than this many entries; see ``replay_cost``.
+        base_bytes_per_entry: or more than one entry for each this many bytes of the last base.
         backoff_ns_max: the pause after a failed base doubles up to this.
     """
 
     interval_ns: int
     segment_bytes: int = 4 << 20
     replay_max: int = 200_000
+    base_bytes_per_entry: int = 50
     backoff_ns_max: int = 300 * 10**9
 
     def replay_share(self, objects: Sequence[Archived]) -> float:
         """Return the cost of replaying the *objects*, a base and its segments, as a share of the limit."""
         # Writing 50 bytes of a base costs about 1 % of committing an entry.
-        return replay_cost(objects) / max(self.replay_max, objects[0].size // 50) if objects else 0
+        return (
+            replay_cost(objects) / max(self.replay_max, objects[0].size // self.base_bytes_per_entry) if objects else 0
+        )
 
 
 class Spool(Protocol):
@@ -297,14 +301,6 @@ class Shipper:
             self._start_audit()
             while self._is_auditing:
                 await self._host.sleep(self._poll_ns // 10)
-
-    async def shorten_replay(self) -> None:
-        """Store an overdue base now. A node that keeps crashing has no later time for that."""
-        if await self._try(SEGMENT, self._list):
-            if not self._is_writing_base:
-                self._is_writing_base = True
-                self._host.start_soon(self._renew_base)
-            await self._wait_for_base()
 
     async def checkpoint_start(self) -> None:
         """Before the first write, prepare a first base without it, so that every later moment can be restored."""
@@ -539,13 +535,16 @@ class Shipper:
         time_ms = wall_time_ms(stamp, wall_offset)
         segment = Archived(end, first, stamp, at_least, time_ms, kind, len(content))
         self._uploaded = max(end, self._uploaded)
-        await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
+        await self._upload_segment(segment, content)
         self._segments.append(segment)
         self._position = segment
         if previous.last <= self._restorable:
             self._advance(max(end, self._restorable))
             if not self._store.is_in_old_folder:
                 self._replica.announce_shipped(segment.name)
+
+    async def _upload_segment(self, segment: Archived, content: bytes) -> None:
+        await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
 
     def _read_entries(self, first: int, last: int, pause: Callable[[], object]) -> tuple[int, int, bytes]:
         """Return the last index, the last stamp and the compressed entries of a segment."""

@@ -90,7 +90,6 @@ SETTING_CASES = {
     "shared": Setting(False, outcome=huton.DirectoryLocked),
     "request_timeout": Setting(2 * DEADLINE_S, outcome="own"),
     "read_only": Setting(True, outcome="own"),
-    "handle_sigterm": Setting(False, outcome="own"),
 }
 
 # ---------------------------------------------------------------------- a node that starts, runs and stops
@@ -192,7 +191,7 @@ def leave_cluster(node):
 
 RUN_CASES = {
     "no fault": Run(given(), None, ""),
-    "ignored restore": Run(existing(restore="night.backup"), None, "is not restored"),
+    "ignored restore": Run(existing(restore="night.backup"), huton.ConfigError, "is not restored"),
     "empty prefix": Run(restoring, None, "has no backup yet"),
     "readable secret": Run(readable_secret, None, "credentials.toml", in_gate=False),
     "busy peer port": Run(lambda stack: busy("bind")(stack) | {"request_timeout": 0.5}, huton.ConfigError, "bind"),
@@ -208,7 +207,9 @@ RUN_CASES = {
     "locked directory": Run(locked, huton.DirectoryLocked, "in use by"),
     "taken name": Run(joining("a"), huton.NameTaken, "taken"),
     "removed member": Run(joining("b"), huton.MemberRemoved, "removed", leave_cluster),
-    "failed final backup": Run(restoring, huton.StorageError, "the final backup failed", lose_backups),
+    "failed final backup": Run(
+        lambda stack: restoring(stack) | {"restore": None}, None, "the final backup failed", lose_backups
+    ),
 }
 
 # ---------------------------------------------------------------------- exceptions
@@ -270,6 +271,8 @@ EXCEPTION_CASES = {
     errors.AddressUnavailable: Injected(is_running=False),
     errors.BackupUnavailable: Injected(is_running=False),
     errors.NoSpace: Injected(is_running=False),
+    errors.StorageError: Injected(is_running=False),
+    errors.Fenced: REPLY,
     errors.DuplicateMember: Injected(is_running=True),
     errors.OutdatedCopy: Injected(is_running=True),
     errors.SafetyViolation: Injected(is_running=True, in_gate=True),

@@ -47,7 +47,7 @@ def wait_for_error(db: huton.sync.Node, text: str) -> None:
 
 def test_each_replacement_has_the_last_write_whatever_the_clock_said() -> None:
     """The names of the first backups also disagree with their headers."""
-    with start("first") as db:
+    with start("first", restore=None) as db:
         wait_for_backup(db)
         db.bucket("b").set("k", b"1")
     for listed in list_backups(MemoryStore.objects):
@@ -70,13 +70,13 @@ def test_process_that_only_reads_leaves_the_prefix_to_the_service(job_backs_up: 
             if job_backs_up:
                 wait_until(lambda: job.bucket("b").count() == 1)
                 wait_for_backup(job)
-        service.bucket("b").set("k", b"late")
+        wait_until(lambda: service.bucket("b").set("k", b"late"), ignoring=huton.Fenced)
 
     assert restored_value("replacement") == b"late"
 
 
 def test_diverged_nodes_both_back_up_and_the_operator_chooses() -> None:
-    with start("service", backup_interval=1) as service:
+    with start("service", backup_interval=1, restore=None) as service:
         wait_for_backup(service)
         with start("job") as job:
             job.bucket("b").set("k", b"job")
@@ -101,7 +101,7 @@ def test_new_cluster_on_a_used_prefix_raises_an_alarm() -> None:
     with start("empty", restore=None) as db:
         wait_for_error(db, f"cluster {lost} has backups here")
 
-    with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{lost}-"):
+    with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{lost}"):
         start("restored")
 
 

@@ -10,11 +10,13 @@ import trio
 
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups.directory import backup_name
+from huton._runtime.backups.fence import Fence
 from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
+from huton._runtime.backups.takeover import restore_directory
 from huton._runtime.node.restore import Origin, read_header, read_origin
 from huton._runtime.node.system import system_env
 from huton._util.version import DATA_VERSION, DATA_VERSION_MIN
-from huton.config import Config
+from huton.config import Config, restores_on_start
 from huton.core.archive.history import History, Timeline, history_path
 from huton.core.archive.prefix import CLAIM_SIZE
 from huton.core.archive.shipper import ShippingRules
@@ -37,9 +39,11 @@ NEW_HISTORY = {history_path(Timeline(0, CLUSTER.hex()).name): b"huton-history 2\
 def fetch(tmp_path, monkeypatch):
     """Restores into ``tmp_path``. With ``backup_url=URL``, that is a restore on start."""
 
-    async def fetch(source=URL, *, is_member=False, function=fetch_restore, **settings):
+    async def fetch(source=URL, *, function=fetch_restore, **settings):
         config = Config(name="a", data_dir=tmp_path, restore=source, **settings)
-        storage = SimpleNamespace(cluster_info=is_member or None, identity=SimpleNamespace(node_id="a"))
+        storage = SimpleNamespace(cluster_info=None, identity=SimpleNamespace(node_id="a"))
+        if restores_on_start(config):
+            return await restore_directory(config, env := system_env(config), storage, Fence(config, env))
         return await function(config, system_env(config), storage)
 
     use_memory_store(monkeypatch)
@@ -78,7 +82,9 @@ async def test_each_choice_starts_above_all_backups(fetch, tmp_path, suffix, rev
     state = await fetch(URL + suffix, backup_url=backup_url)
 
     assert (read_header(state.path).revision, state.data_version, state.upgrade) == (revision, DATA_VERSION_MIN, None)
-    assert read_origin(tmp_path) == Origin("abababab", revision, 9 + BUMP, "" if suffix else URL)
+    assert read_origin(tmp_path) == Origin(
+        "abababab", revision, 9 + BUMP, "" if suffix else URL, source=suffix and URL + suffix
+    )
     assert len(MemoryStore.objects) == 2
 
 
@@ -98,7 +104,7 @@ async def test_a_file_with_a_generated_name_starts_above_its_neighbors(
             (tmp_path / path).write_bytes(history)
     await fetch(tmp_path / name, function=open_backup_file)
 
-    assert read_origin(tmp_path) == Origin("abababab", 0, highest + BUMP, "")
+    assert read_origin(tmp_path) == Origin("abababab", 0, highest + BUMP, "", source=str(tmp_path / name))
     assert ("may repeat" in caplog.text) == (not is_listable)
 
 
@@ -111,13 +117,6 @@ async def test_one_backup_needs_no_permission_to_list_the_others(fetch, tmp_path
     await fetch(f"{URL}/{store(5)}")
 
     assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + BUMP, True)
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize(("suffix", "backup_url"), [("", None), ("", URL), ("/name.backup", URL)])
-async def test_a_member_warns_that_it_skips_an_explicit_restore(fetch, suffix, backup_url, caplog):
-    assert await fetch(URL + suffix, is_member=True, backup_url=backup_url) is None
-    assert ("is not restored" in caplog.text) == bool(suffix or not backup_url)
 
 
 @pytest.mark.real_time
@@ -212,18 +211,16 @@ async def test_a_start_exceeds_the_revision_of_a_renamed_backup(fetch, tmp_path,
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", ["EACCES", "EPERM", "EROFS", "ENOSPC", "EDQUOT", "EAGAIN"])
-async def test_a_start_needs_no_claim_only_if_the_storage_is_unwritable(fetch, tmp_path, name, monkeypatch, caplog):
+async def test_a_start_fails_if_it_cannot_store_its_claim(fetch, name, monkeypatch):
     async def refuse(*_):
         raise OSError(getattr(errno, name), name)
 
     monkeypatch.setattr(MemoryStore, "create_empty", refuse)
     store(5)
-    if name == "EAGAIN":
-        with pytest.raises(BackupUnavailable):
-            await fetch(backup_url=URL)
-    else:
+    with pytest.raises(ConfigError, match=name) as raised:
         await fetch(backup_url=URL)
-        assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + CLAIM_SIZE, True)
+
+    assert isinstance(raised.value, BackupUnavailable) == (name in ("ENOSPC", "EAGAIN"))
 
 
 @pytest.mark.real_time
@@ -258,7 +255,7 @@ def leftovers(machine):
 def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
     @Setup(interval=4).run
     async def _(deployment):
-        await (machine := Machine(deployment.world)).start(**deployment.settings)
+        await (machine := Machine(deployment.world)).start(**deployment.settings | {"restore": None})
         await put(machine, "a")
         await trio.sleep(6)
         await machine.kill()
@@ -278,8 +275,10 @@ def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("share", "bases"), [(1.9, 0), (2, 1)])
-def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(share, bases, monkeypatch):
+@pytest.mark.parametrize(("share", "bases"), [(0.9, 0), (2, 1)])
+def test_a_start_keeps_the_hold_and_its_first_write_waits_for_a_base_only_after_a_long_replay(
+    share, bases, monkeypatch
+):
     patch_data_version(monkeypatch)
 
     @Setup().run
@@ -290,6 +289,7 @@ def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(sh
         stored = deployment.world.objects().keys()
         monkeypatch.setattr(ShippingRules, "replay_share", lambda *_: share)
         machine = await deployment.start_another()
+        await put(machine, "b")
 
         assert sum(name.endswith(".base") for name in deployment.world.objects().keys() - stored) == bases
         status = machine.node.status()
