@@ -103,6 +103,7 @@ if TYPE_CHECKING:
     from huton.errors import CorruptRecord as CorruptRecord
     from huton.errors import DirectoryLocked as DirectoryLocked
     from huton.errors import DuplicateMember as DuplicateMember
+    from huton.errors import Fenced as Fenced
     from huton.errors import FormatTooNew as FormatTooNew
     from huton.errors import FrameError as FrameError
     from huton.errors import HutonError as HutonError
@@ -177,6 +178,7 @@ _HOMES = {
     "DuplicateMember": "huton.errors",
     "Entry": "huton._api.codecs",
     "FencedBucketProtocol": "huton._api.protocols",
+    "Fenced": "huton.errors",
     "FormatTooNew": "huton.errors",
     "FrameError": "huton.errors",
     "Histogram": "huton._runtime.backend.monitoring.metrics",

@@ -298,7 +298,7 @@ class Config:
         restore: a backup file from which to bootstrap a new single-member cluster, which other nodes can then join.
             It may be the URL of a backup in object storage. A prefix or a directory selects the latest state that it
             has. If it equals ``backup_url`` and there is no backup yet, the node starts without data.
-            Ignored once the data directory belongs to a cluster. It cannot be combined with an ``expect`` above 1. A
+            A data directory that has other data raises ``ConfigError``, as does an ``expect`` above 1. A
             shared node runs in another process, so it needs a file or a named pipe instead of standard input.
         take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
             in which it would otherwise refuse to: another copy is running, the other members know that this directory
@@ -351,6 +351,7 @@ class Config:
             writes, do not displace the first backup of an interval.
         backup_log_interval: also back up continuously: each write reaches ``backup_dir`` or ``backup_url`` after this
             many seconds, and ``huton restore --at`` can restore any moment of the last ``backup_keep`` intervals.
+            With restore on start, each write is stored before it commits, and this setting has no effect.
         election_timeout: the time allowed for an election, in seconds; the actual limit is up to twice as long. A
             leader that is silent for half of ``election_timeout`` is replaced. That takes longer if
             ``heartbeat_interval`` is above a quarter of it, if the followers' disks are full, or during a long command.
@@ -570,7 +571,6 @@ class Settings(TypedDict, total=False):
     """The keyword arguments of ``open``. Except for the first two, each has the same meaning as in ``Config``."""
 
     read_only: bool
-    handle_sigterm: bool
     name: str | None
     bind: str | Address | None
     advertise: str | Address | None
@@ -627,12 +627,11 @@ class DirectoryConfig(Config):
 
     Attributes:
         given: the names of the settings that the caller passed.
-        read_only, handle_sigterm: see ``open``.
+        read_only: see ``open``.
     """
 
     given: tuple[str, ...] = attrs.field(converter=tuple[str, ...])
     read_only: bool = False
-    handle_sigterm: bool = True
 
     @property
     def listens(self) -> bool:
@@ -684,10 +683,9 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
     # Any: ``Config`` checks the types.
     given: dict[str, Any] = {setting: value for setting, value in settings.items() if value is not None}
     defaults: dict[str, Any] = {"name": DEFAULT_NAME, "bind": NO_ADDRESS, "shared": True}
-    for setting, default in (("read_only", False), ("handle_sigterm", True)):
-        defaults[setting] = flag = given.pop(setting, default)
-        if not isinstance(flag, bool):
-            raise ConfigError(f"{setting}: expected True or False, got {type(flag).__name__}")
+    defaults["read_only"] = flag = given.pop("read_only", False)
+    if not isinstance(flag, bool):
+        raise ConfigError(f"read_only: expected True or False, got {type(flag).__name__}")
     if defaults["read_only"]:
         given.pop("shared", None)
         if refused := [setting for setting in WRITER_SETTINGS if given.get(setting)]:

@@ -7,6 +7,7 @@ HutonError
     RequestError            one request failed; nothing else is affected
         InvalidRequest      a name, key, value or argument is invalid: correct the call
         NoLeader            there is no leader or no reachable quorum; nothing was written: retry later
+            Fenced          a later instance with restore on start has taken over; nothing was written: use that one
         Overloaded          a queue or resource limit was reached; nothing was written: retry later
         StorageFull         a disk or quota is full; nothing was written: free some space
         NotUpgraded         a member's version does not support the request: upgrade the remaining members
@@ -60,6 +61,7 @@ __all__ = [
     "CorruptRecord",
     "DirectoryLocked",
     "DuplicateMember",
+    "Fenced",
     "FormatTooNew",
     "FrameError",
     "HutonError",
@@ -139,6 +141,13 @@ class InvalidRequest(RequestError):
 
 class NoLeader(RequestError):
     """There is no leader, or no quorum is reachable. Nothing was written."""
+
+
+class Fenced(NoLeader):
+    """A later instance with restore on start has taken over the backups. Nothing was written.
+
+    The node resumes by itself if that instance closes without a write.
+    """
 
 
 class Overloaded(RequestError):
@@ -367,6 +376,7 @@ NoRoom = NoSpace
 _STABLE_NAMES: dict[type[BaseException], str] = {
     AdminRequestRefused: "OrderRefused",
     DuplicateMember: "RunsElsewhere",
+    Fenced: "NoLeader",
     NoSpace: "NoRoom",
     OversizedValue: "InvalidRequest",
 }

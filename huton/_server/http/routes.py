@@ -226,8 +226,9 @@ async def get_whoami(_context: ServerContext, request: Request) -> Response:
     return json_response(200, {"name": permissions.name or None, "role": str(permissions.role), "buckets": buckets})
 
 
-async def get_health(_context: ServerContext, _request: Request) -> Response:
-    """Answer the liveness probe: succeed whenever the process responds."""
+async def get_health(context: ServerContext, _request: Request) -> Response:
+    """Answer the liveness probe: succeed whenever the process responds, unless a later instance has fenced it."""
+    _check_not_fenced(context)
     return json_response(200, {"status": "ok"})
 
 
@@ -235,11 +236,17 @@ async def get_ready(context: ServerContext, _request: Request) -> Response:
     """Answer the readiness probe: succeed if the node can complete a linearizable read, or applies a long command."""
     with trio.move_on_after(READY_TIMEOUT_S) as timeout:
         await context.admin.wait_ready()
+    _check_not_fenced(context)
     # All members apply a long command at once, so a failure would take the whole cluster out of service.
     if not timeout.cancelled_caught or context.is_ready_but_delayed():
         return json_response(200, {"status": "ok"})
     detail = f"this node is not ready to serve requests: it is waiting for {_public_obstacle(context)}"
     raise HttpProblem(503, "not-ready", detail, headers=[(b"Retry-After", RETRY_AFTER)])
+
+
+def _check_not_fenced(context: ServerContext) -> None:
+    if context.is_fenced():
+        raise HttpProblem(503, "not-ready", "this node is fenced: a later instance has started from its backups")
 
 
 def _public_obstacle(context: ServerContext) -> str:
