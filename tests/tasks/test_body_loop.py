@@ -17,7 +17,7 @@ from huton._util.system import isolated_loop
 from huton.tasks import StepFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
 from huton.tasks._replay import Replayer
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.simulated import declare, in_memory, simulated, work
 
 async_styles = pytest.mark.parametrize("style", ["asyncio", "awork", "trio"])
@@ -249,14 +249,15 @@ def test_an_abandoned_generator_may_clean_up_with_a_step(tasks):
 @pytest.mark.parametrize("ending", ["returns", "waits", "is refused", "times out"])
 def test_the_thread_of_a_body_ends_with_its_replay(tmp_path, ending):
     threads = []
-    with huton.sync.open(tmp_path, shared=False) as node:
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
         tasks = Tasks(node)
 
         @tasks.workflow(tries=1, timeout=0.2 if ending == "times out" else None)
         async def flow(context):
             threads.append(threading.current_thread())
             await context.step("a", asyncio.sleep, 3600 if ending == "times out" else 0)
-            await (context.event("go") if ending == "waits" else asyncio.sleep(ending == "is refused"))
+            if ending != "returns":
+                await (context.event("go") if ending == "waits" else asyncio.sleep(DEADLINE_S))
 
         flow.enqueue()
         tasks.work(burst=True)

@@ -261,7 +261,7 @@ class _Task(_Numbered, asyncio.Task[Any]):
         super().add_done_callback(callback, context=copy_context() if context is None else context)
 
 
-class _Guarded(Coroutine[Any, Any, Any]):
+class _Guarded:
     """The *coroutine* of a task. It may await only what belongs to *loop*."""
 
     def __init__(self, loop: IsolatedLoop, coroutine: Any) -> None:
