@@ -153,6 +153,10 @@ async def test_a_paused_queue_starts_no_try(trial):
         pause.append(time.monotonic())
         runs.append(await other.aenqueue())
 
+    async def pause_once():
+        if not pause:
+            await trial.elsewhere(lambda node: pause_queue())
+
     @tasks.task
     async def other():
         starts.append(time.monotonic())
@@ -161,8 +165,7 @@ async def test_a_paused_queue_starts_no_try(trial):
     async def flow(context):
         note_takeover(trial, members)
         starts.append(time.monotonic())
-        if not pause:
-            await trial.elsewhere(lambda node: pause_queue())
+        await context.step("pause", pause_once)
         return await context.transact("book", book(trial))
 
     async def wait(node):
@@ -283,7 +286,7 @@ async def test_a_scheduled_task_runs_once_for_a_slot(trial):
         if crosses_step and run.id == next(iter(slots)):
             note_takeover(trial, members)
             await context.transact("book", book(trial))
-        await anyio.sleep(0 if overlap else 1.2)
+        await context.step("work", anyio.sleep, 0 if overlap else 1.2)
         spans[run.id][1] = time.monotonic()
 
     async def wait(node):
