@@ -101,7 +101,7 @@ class LmdbState:
         """Write *changes* and the checkpoint metadata *snapshot* in one synced transaction.
 
         Raises:
-            NoSpace: the map is full; nothing was written.
+            NoSpace: the map or the address space is full; nothing was written.
         """
         try:
             self._write(changes, snapshot)
@@ -116,7 +116,7 @@ class LmdbState:
         key_filter, added = self.reader.key_filter, []
         scrub_count = key_filter.scrub_count
         try:
-            with self.environment.write() as transaction:
+            with self.environment.write() as transaction, self._lack_of_memory_as_no_space():
                 put, delete = transaction.put, transaction.delete
                 for key, value in stored_changes(self.reader.get_slot, changes):
                     if self.changed_keys is not None:
@@ -137,6 +137,15 @@ class LmdbState:
                 key_filter.add(key)
         self.checkpoint = snapshot
         self.reader.cluster_time = snapshot.stamp
+
+    @contextmanager
+    def _lack_of_memory_as_no_space(self) -> Iterator[None]:
+        """LMDB keeps the new pages in memory. Before the commit, a failure to allocate them leaves the file intact."""
+        try:
+            yield
+        except (MemoryError, lmdb.MemoryError):
+            cause = "the address space (ulimit -v) has no room for the new pages"
+            raise NoSpace(f"{self.environment.path}: {cause}; nothing was written") from None
 
     @property
     def summary(self) -> LogSummary | None:

@@ -45,6 +45,12 @@ REFERENCE_BYTES_MAX: Final = 20
 SLACK_BYTES: Final = 1 << 20
 """The records are rewritten from the overlay once they exceed twice the overlay's size by this much."""
 
+DISK_CHECK_BYTES: Final = 4 << 20
+"""The free disk space is checked whenever the files have grown by this much."""
+
+RESERVE_BYTES: Final = 64 << 20
+"""The disk space that the files leave free, in addition to that for the next checkpoint."""
+
 Reference = tuple[int, int, int]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -70,6 +76,8 @@ class ChangePublisher:
         self._values_path = directory / VALUES_FILE
         self._values_fd: int | None = None
         self._values_end = 0
+        # The size of the files when the free disk space was last checked.
+        self._checked_bytes = 0
         # The value of ``Overlay.base_count`` that the records belong to.
         self._base_count = -1
         self._checksum_seed = self._generation = self._transaction = 0
@@ -134,6 +142,7 @@ class ChangePublisher:
         self._fd = files.open_file(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         inherit_access(self._path, shared=True)
         take_process_lock(self._fd)
+        self._checked_bytes = 0
 
     def _rewrite_records(self) -> None:
         """Replace all records in the file with the changes that the node currently buffers in memory."""
@@ -146,6 +155,7 @@ class ChangePublisher:
         if base.generation != self._generation:  # A compaction returns the space of these files too.
             _truncate(self._fd, RECORDS_OFFSET)
             _truncate(self._values_fd, 0)
+            self._checked_bytes = 0
         self._checksum_seed, self._generation = base.checksum_seed, base.generation
         # Skip a number, so that ``first_sequence`` changes even if there were no records.
         self._first_sequence = self._next_sequence = self._next_sequence + 1
@@ -159,12 +169,22 @@ class ChangePublisher:
             self._write(record, self._end)
             self._next_sequence += 1
             self._end += len(record)
+            if self._end + self._values_end > self._checked_bytes + DISK_CHECK_BYTES:
+                self._check_disk_space()
+
+    def _check_disk_space(self) -> None:
+        """Give up before the files take the space that the buffered changes need for their checkpoint."""
+        self._checked_bytes = self._end + self._values_end
+        if files.free_disk_bytes(self._path.parent) < 3 * self._overlay.bytes_total + RESERVE_BYTES:
+            raise OSError(errno.ENOSPC, "the disk is almost full")
 
     def _store_value(self, value: bytes) -> Reference:
         """Append a large *value* to the file of values, and return the reference to it."""
         offset = self._values_end
-        _write_all(self._values_fd, value, offset)
         self._values_end += len(value)
+        if self._end + self._values_end > self._checked_bytes + DISK_CHECK_BYTES:
+            self._check_disk_space()
+        _write_all(self._values_fd, value, offset)
         return offset, len(value), crc32(value)
 
     def _write(self, data: bytes, offset: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -62,6 +63,9 @@ After that, each completed checkpoint reports how many changes fit on the disk.
 SKIPS_MIN: Final = 8192
 """A checkpoint is also due once scans have passed this many deleted keys, plus one for each change that it saves."""
 
+STALLED_BYTES_MAX: int = 512 << 20
+"""While a checkpoint does not fit on the disk, only deletes are applied once the unsaved changes have this size."""
+
 ENTRY_BYTES: Final = 64
 """The fixed overhead in bytes that is added to each log entry's size when estimating what a restart must replay."""
 
@@ -96,6 +100,8 @@ class AppliedState:
         is_copy: whether the state came from a snapshot, and no comparison has confirmed it since.
         index: the index of the last applied entry.
         checkpointing: metadata of the checkpoint in progress, or None.
+        is_stalled: whether that checkpoint has found too little space. Applying then continues beyond the limits, so
+            that reads work, and deletes can shrink the checkpoint until it fits.
         replay: the work applied since the last checkpoint started.
         pacer: pauses long entries. Without one, every entry is applied in one call.
         paused: the rest of the entry after ``index``, if that entry is partly applied.
@@ -122,12 +128,15 @@ class AppliedState:
         self.is_copy = base.get(HOLDER_KEY) not in (None, self._id)
         self.index = recovered.applied
         self.checkpointing: Snapshot | None = None
+        self.is_stalled = False
         self.replay = ReplayCost()
         self.pacer: Pacer | None = None
         self.paused: Computation[list[WriteOutcome]] | None = None
         self._earlier_changes = 0
         # The work covered by the checkpoint in progress.
         self._sealed_replay = ReplayCost()
+        # Its records that are not in the overlay.
+        self._sealed_records: Sequence[tuple[bytes, bytes | None]] = ()
         self._size_max = CHECKPOINT_DIVISOR * config.overlay_bytes_max
         self._bytes_max, self._changes_max = self._size_max, FIRST_CHANGES_MAX
         self._steps_max = FIRST_STEPS_MAX
@@ -159,6 +168,25 @@ class AppliedState:
         caller has started any checkpoint that is due.
         """
         return self.checkpointing is not None and self.is_full
+
+    @property
+    def may_grow_while_stalled(self) -> bool:
+        """Whether a stalled state takes an entry that adds data, to reach the deletes and read indexes after it."""
+        return self.overlay.bytes_total < STALLED_BYTES_MAX and self.overlay.changes_active < self._changes_max
+
+    @property
+    def may_sweep_while_stalled(self) -> bool:
+        """Whether a stalled state has memory for the removal of cleared keys, which may be what ends the stall."""
+        return self.is_stalled and self.overlay.bytes_active < self._size_max
+
+    @property
+    def would_checkpoint_shrink(self) -> bool:
+        """Whether the entries after the stalled checkpoint have removed more of it than they have added."""
+        if not self.replay.size or self.paused is not None:
+            return False
+        # Cached results count as removed, because the next write of their session acknowledges them.
+        results = sum([len(record or b"") for _, record in self._sealed_records])
+        return self.overlay.bytes_replaced + results > self.overlay.bytes_active
 
     @property
     def fill_ratio(self) -> float:
@@ -240,7 +268,7 @@ class AppliedState:
         self.rolling_hash.restore(base, snapshot.index, snapshot.configuration)
         self.is_copy = True
         self.index, self._term, self._cluster_time = snapshot.index, snapshot.term, snapshot.stamp
-        self.checkpointing = None
+        self.checkpointing, self.is_stalled, self._sealed_records = None, False, ()
         self.replay, self._sealed_replay = ReplayCost(), ReplayCost()
 
     # ------------------------------------------------------------------ checkpoints
@@ -283,25 +311,28 @@ class AppliedState:
     def start_checkpoint(self, log: RaftLog) -> Checkpoint:
         """Start a checkpoint, and return the ``Checkpoint`` effect, which includes a summary of *log*.
 
-        Only one checkpoint may be in progress at a time.
+        Only one checkpoint may be in progress at a time. If that one is stalled, the new one includes and replaces it.
         """
         assert self.index >= log.base_index, "the log must describe the state of a checkpoint"
         configuration = log.configurations.at(self.index)
         self.checkpointing = Snapshot(self.index, self._term, self._cluster_time, configuration)
-        self.replay, self._sealed_replay = ReplayCost(), self.replay
+        self._sealed_replay.size += self.replay.size
+        self._sealed_replay.steps += self.replay.steps
+        self.replay = ReplayCost()
         records = self.rolling_hash.records()
         if records:
             records.append((HOLDER_KEY, b"-" if self.is_copy else self._id))
-        changes = CheckpointBatch(
-            [*records, *self.revisions.pop_dirty_records(), *self.sessions.pop_dirty_records()],
-            self.overlay.seal(),
-        )
+        records = [*records, *self.revisions.pop_dirty_records(), *self.sessions.pop_dirty_records()]
+        if self.is_stalled:
+            records = sorted(dict([*self._sealed_records, *records]).items())
+        self._sealed_records = records
+        changes = CheckpointBatch(records, self.overlay.reseal() if self.is_stalled else self.overlay.seal())
         return Checkpoint(changes, self.checkpointing, log.summarize(self.index, self._cluster_time))
 
     def finish_checkpoint(self, changes_max: int, bytes_max: int) -> None:
         """Record that the checkpoint is durable, and adopt new checkpoint size limits based on the free disk space."""
         self.overlay.drop_sealed()
-        self.checkpointing = None
+        self.checkpointing, self.is_stalled, self._sealed_records = None, False, ()
         self._sealed_replay = ReplayCost()
         self._steps_max = STEPS_MAX
         self._changes_max, self._bytes_max = max(changes_max, 1), min(max(bytes_max, 1), self._size_max)

@@ -10,6 +10,7 @@ The driver, in a node or in the simulator, executes each write and reports how i
 - One checkpoint is written at a time, concurrently with the log. A checkpoint and a snapshot restore never overlap:
   the later one waits. A checkpoint of a state that a snapshot has replaced is skipped.
 - Commands and checkpoints are only written if there is space. Otherwise they are deferred and the replica is notified.
+  The disk counts as full until a deferred checkpoint, or a later one that replaces it, has been written.
 
 A checkpoint is one atomic write to a copy-on-write tree, so the disk must have space for a copy of every page that the
 checkpoint modifies. After each checkpoint, the replica therefore gets size limits for the next ones. These limits
@@ -76,6 +77,7 @@ class DiskQueue:
         self._writing: Sequence[Persist] | PersistSnapshot | None = None
         self._checkpoints: deque[Checkpoint] = deque()
         self._checkpointing = False
+        self._has_deferred_checkpoint = False
         self._restored_index = Index(0)
         self._received: dict[int, ReceivedSnapshot] = {}
         self._last_source = 0
@@ -194,7 +196,7 @@ class DiskQueue:
         """
         effect, self._writing = self._writing, None
         assert isinstance(effect, PersistSnapshot), "expected an active snapshot restore"
-        self._restored_index = effect.snapshot.index
+        self._restored_index, self._has_deferred_checkpoint = effect.snapshot.index, False
         return SnapshotPersisted(effect.seq, base)
 
     def drop_snapshot(self, effect: DropSnapshot) -> None:
@@ -215,7 +217,7 @@ class DiskQueue:
     # ------------------------------------------------------------------ the state
 
     def checkpoint(self, effect: Checkpoint) -> None:
-        """Queue a checkpoint."""
+        """Queue a checkpoint. It replaces a deferred one."""
         self._checkpoints.append(effect)
 
     def next_checkpoint(self) -> Checkpoint | None:
@@ -225,6 +227,8 @@ class DiskQueue:
         """
         if self._checkpointing or self.next_is_snapshot or isinstance(self._writing, PersistSnapshot):
             return None
+        while len(self._checkpoints) > 1:
+            self._checkpoints.popleft()
         while self._checkpoints and self._checkpoints[0].snapshot.index <= self._restored_index:
             self._checkpoints.popleft()
         if not self._checkpoints:
@@ -237,15 +241,16 @@ class DiskQueue:
 
         *free_space* is the disk space that is left after the checkpoint.
         """
-        self._checkpointing = False
+        self._checkpointing = self._has_deferred_checkpoint = False
         return CheckpointPersisted(self._checkpoints.popleft().snapshot, *_next_checkpoint_limits(free_space))
 
     def defer_checkpoint(self) -> DiskSpaceChanged | None:
         """Postpone the checkpoint, because the disk has no space for it. The checkpoint stays queued.
 
-        Return the event that tells the replica that the disk is full, or None if the disk was full already.
+        Return the event that tells the replica that the disk is full, or None if the disk was full already. The
+        caller must pass it ``CheckpointDeferred`` after that, and try again regularly.
         """
-        self._checkpointing = False
+        self._checkpointing, self._has_deferred_checkpoint = False, True
         return self._mark_full(0)
 
     # ------------------------------------------------------------------ disk space
@@ -272,12 +277,12 @@ class DiskQueue:
         if not self.full:
             return None
         # Require a margin, so that the disk is not full again immediately.
-        if min(free_space.log, free_space.state) > free_space.reserve // 2:
+        if min(free_space.log, free_space.state) > free_space.reserve // 2 and not self._has_deferred_checkpoint:
             self._log_full = False
             self.full = False
             return DiskSpaceChanged(has_space=True)
         known = self._reserve_bytes, self._log_full
-        self._reserve_bytes = _usable_reserve_bytes(free_space)
+        self._reserve_bytes = 0 if self._has_deferred_checkpoint else _usable_reserve_bytes(free_space)
         self._log_full = _is_log_full(free_space.log, free_space)
         if (self._reserve_bytes, self._log_full) == known:
             return None
@@ -289,7 +294,8 @@ def _is_log_full(log_bytes: int, free_space: FreeSpace) -> bool:
     return log_bytes + free_space.reserve // 2 < WRITE_OVERHEAD_PAGES * free_space.page + RECORD_OVERHEAD_BYTES
 
 
-def _floor_bytes(free_space: FreeSpace) -> int:
+def floor_bytes(free_space: FreeSpace) -> int:
+    """Return the size of the end of the reserve, which neither commands nor checkpoints use."""
     return min(FLOOR_PAGES * free_space.page, free_space.reserve // 4)
 
 
@@ -315,7 +321,7 @@ def free_space_after(batch: Sequence[Persist], free_space: FreeSpace) -> FreeSpa
     The leader stops appending commands long before that. A scan may use the floor, because a new member waits for one.
     """
     size = _commands_size(batch, free_space.page)
-    if size > free_space.log and size > free_space.log + free_space.reserve - _floor_bytes(free_space):
+    if size > free_space.log and size > free_space.log + free_space.reserve - floor_bytes(free_space):
         entries = [entry for persist in batch for entry in persist.entries]
         if any(entry.kind is COMMAND and entry.data != SCAN_ENTRY for entry in entries):
             return None
@@ -350,7 +356,7 @@ def checkpoint_fits(effect: Checkpoint, free_space: FreeSpace) -> bool:
     page = free_space.page
     added = sum([_size_in_pages(size, page) for size in effect.changes.sizes()])
     copied = min(free_space.state_used, len(effect.changes) * page) + WRITE_OVERHEAD_PAGES * page
-    return added + copied <= free_space.disk - _floor_bytes(free_space)
+    return added + copied <= free_space.disk - floor_bytes(free_space)
 
 
 def _next_checkpoint_limits(free_space: FreeSpace) -> tuple[int, int]:
@@ -362,7 +368,7 @@ def _next_checkpoint_limits(free_space: FreeSpace) -> tuple[int, int]:
       and the following checkpoint frees that space again.
     - The size is limited by the space for new data, which may occupy twice its size on disk (in overflow pages).
     """
-    half = max(0, min(free_space.state + free_space.reserve, free_space.disk - _floor_bytes(free_space))) // 2
+    half = max(0, min(free_space.state + free_space.reserve, free_space.disk - floor_bytes(free_space))) // 2
     changes_max = UNLIMITED if 2 * free_space.state_used <= half else half // max(free_space.page, 1)
     return changes_max, half // 2
 

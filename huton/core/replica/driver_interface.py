@@ -6,6 +6,7 @@ them in list order and does not wait for any of them.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import attrs
@@ -19,6 +20,7 @@ from huton.core.raft.fast_struct import fast_struct
 from huton.core.raft.types import Index, LogSummary, NodeId, RaftConfig, RequestId, Snapshot
 from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.write_types import CommandSource
+from huton.core.statemachine import ApplyContext, StateReader
 from huton.core.storage.checkpoint_batch import CheckpointBatch
 from huton.core.storage.interface import LiveState
 from huton.core.wire.forwarding import PeerMessage
@@ -29,12 +31,14 @@ __all__ = [
     "ApplySlice",
     "AutopilotConfig",
     "Checkpoint",
+    "CheckpointDeferred",
     "CheckpointPersisted",
     "ClientWrite",
     "DisputeChanged",
     "Effect",
     "Event",
     "Forecast",
+    "Growth",
     "LocalReadReady",
     "LongRequest",
     "PeerReachable",
@@ -46,6 +50,7 @@ __all__ = [
     "StatesDiffer",
     "Submit",
     "SubmitReads",
+    "Trial",
     "WriteSource",
 ]
 
@@ -125,6 +130,41 @@ class Forecast(Protocol):
         ...
 
 
+class Growth(Protocol):
+    """Tells how much space the commands of a state machine need; see ``huton.core.replica.admission``."""
+
+    def is_plain(self, commands: Sequence[bytes]) -> bool:
+        """Return True only if *commands* store nothing but the data that they contain. This must be fast."""
+        ...
+
+    def bound(self, commands: Sequence[bytes], size: int, stored: int) -> int:
+        """Return the most space that an entry of *size* bytes with *commands* needs, in a state of *stored* bytes."""
+        ...
+
+    def start_trial(self, state: StateReader, page: int, has_memory: Callable[[], bool]) -> Trial:
+        """Return a trial on *state*, whose storage has the page size *page*."""
+        ...
+
+
+class Trial(Protocol):
+    """Runs commands one after another, and keeps their changes to itself.
+
+    Attributes:
+        size: the space that the kept changes need.
+    """
+
+    size: int
+
+    def run(self, context: ApplyContext, command: bytes, size_max: int, fits: Callable[[int, int], bool]) -> bool:
+        """Run *command*. Undo it and return False if it does not fit, or if the process runs short of memory.
+
+        Args:
+            size_max: the command may be stopped early once it has written more bytes than this.
+            fits: takes the total size and number of the changed records. It is not asked about deletes.
+        """
+        ...
+
+
 # ---------------------------------------------------------------------- events
 
 
@@ -184,6 +224,16 @@ class CheckpointPersisted:
 
 
 @attrs.frozen
+class CheckpointDeferred:
+    """An attempt to write the ``Checkpoint`` for this ``snapshot`` has found too little space, and will be repeated.
+
+    The replica then applies deletes beyond its memory limit, and may return a ``Checkpoint`` that replaces this one.
+    """
+
+    snapshot: Snapshot
+
+
+@attrs.frozen
 class SnapshotPersisted:
     """Reports that a ``PersistSnapshot`` is written and synced, as ``Persisted`` does for a log write.
 
@@ -205,7 +255,7 @@ class PeerReachable:
 
 @attrs.frozen
 class ApplySlice:
-    """Continue applying a long entry. The driver sends this between other events while ``Replica.is_applying``."""
+    """Continue a long entry or trial. The driver sends this between other events while ``Replica.needs_slice``."""
 
 
 @attrs.frozen
@@ -225,6 +275,7 @@ Event = (
     | ApplySlice
     | SubmitReads
     | Receive[PeerMessage]
+    | CheckpointDeferred
     | CheckpointPersisted
     | SnapshotPersisted
     | core_events.Timeout

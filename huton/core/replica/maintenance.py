@@ -159,9 +159,10 @@ class LeaderMaintenance:
         limit.
         """
         raft, applied = self._raft, self._applied
-        if raft.stepped_at is None or not applied.revisions.is_counted or (raft.disk_full and applied.is_full):
+        is_full = applied.is_full and not applied.may_sweep_while_stalled
+        if raft.stepped_at is None or not applied.revisions.is_counted or (raft.disk_full and is_full):
             return None
-        if applied.is_full:
+        if is_full:
             # Probe even if committed entries are waiting to be applied: they are already on disk.
             return self._written_at + self._disk_probe_interval_ns, b"", 0
         if applied.index < self._wait_index:

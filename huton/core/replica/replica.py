@@ -18,9 +18,11 @@ from huton.core.raft.effects import Apply, Committed, Persist
 from huton.core.raft.events import Applied, Persisted
 from huton.core.raft.messages import AppendEntries, PreVote
 from huton.core.raft.types import (
+    COMMAND,
     CONFIGURATION,
     INTERNAL_REQUEST_ID,
     LEADER,
+    Entry,
     Index,
     NodeId,
     RaftStatus,
@@ -29,6 +31,7 @@ from huton.core.raft.types import (
     Role,
     Snapshot,
 )
+from huton.core.replica.admission import Admission
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.autopilot.controller import Autopilot
 from huton.core.replica.comparison.controller import Comparison
@@ -37,6 +40,7 @@ from huton.core.replica.contact import ContactTracker
 from huton.core.replica.driver_interface import (
     ApplySlice,
     Checkpoint,
+    CheckpointDeferred,
     CheckpointPersisted,
     Effect,
     Event,
@@ -82,6 +86,9 @@ AUXILIARY_MESSAGES: Final = frozenset(
 )
 """The messages that belong neither to Raft nor to forwarded requests."""
 
+RESEAL_INTERVAL_NS: Final = 100_000_000
+"""The shortest time between two replacements of a checkpoint that does not fit."""
+
 
 class Replica:
     """One cluster member: its Raft core, its state machine, and its callers' pending requests.
@@ -109,6 +116,7 @@ class Replica:
         overlay: the same object as ``state``, for the driver's direct reads.
         sessions: the session table, which deduplicates retried writes.
         revisions: the revision counter.
+        admission: checks that the leader can save the effects of commands, once the driver enables it.
         sole_member: a shorter path for writes, which a driver may take instead of ``Submit``.
         writes, reads: the pending requests of this node's callers.
         long_entries: knows whether a long entry delays those requests.
@@ -136,7 +144,8 @@ class Replica:
         self.sessions: Final = applied.sessions
         self.history: Final = applied.history
         self.overlay: Final = applied.overlay
-        self.raft: Final = Raft(config.raft, boot, timeouts, partial(all_commands_match, predicate=may_be_full))
+        self._frees_space: Final[Callable[[bytes], bool]] = partial(all_commands_match, predicate=may_be_full)
+        self.raft: Final = Raft(config.raft, boot, timeouts, self._frees_space)
         self.contact: Final = ContactTracker(self.raft)
         self._maintenance = LeaderMaintenance(config, machine, self.raft, applied)
         self.revisions.restore(base, boot.applied, self._version_at(boot.applied))
@@ -152,17 +161,22 @@ class Replica:
         # Entries to apply once the overlay has space, or of which the first is partly applied.
         self._deferred_apply: Apply | None = None
         self._halted = False
+        self._reseal_at = 0
+        self.admission: Final = Admission(self.raft, applied, self.request_checkpoint)
         self._requests = RequestRouter(
             config,
             epoch=epoch,
             raft=self.raft,
             applied=applied,
+            admission=self.admission,
             allowed_when_full=may_be_full,
             step_raft=self._step_raft,
         )
         self.writes: Final = self._requests.writes
         self.reads: Final = self._requests.reads
-        self.sole_member: Final = SoleMember(config, self.raft, applied, self.writes, lambda: bool(self._effects))
+        self.sole_member: Final = SoleMember(
+            config, self.raft, applied, self.writes, admission=self.admission, has_effects=lambda: bool(self._effects)
+        )
         if not config.serves_clients and config.raft.data_version >= CLIENT_SESSIONS_SINCE:
             self.writes.queue.admit = _refuse_session_command
             self.sole_member.may_refuse = lambda commands, _: any(map(is_client_session_command, commands))
@@ -172,6 +186,7 @@ class Replica:
         )
         self.watchers.subscriber_counter = self._subscriber_counter
         self.comparison: Final = Comparison(config, self.raft, applied, self._requests.reachable)
+        self.comparison.room_to_report = self.admission.room_to_report
         self.autopilot: Final = Autopilot(config.autopilot, self.raft, self.comparison, self._requests.reachable, epoch)
         self.shipped: tuple[NodeId, str] | None = None
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.
@@ -197,8 +212,13 @@ class Replica:
 
     @property
     def is_applying(self) -> bool:
-        """Whether an entry is partly applied, so that the driver must send ``ApplySlice``."""
+        """Whether an entry is partly applied."""
         return self._applied.paused is not None
+
+    @property
+    def needs_slice(self) -> bool:
+        """Whether a long entry or trial is in progress, so that the driver must send ``ApplySlice``."""
+        return self._applied.paused is not None or self.admission.trial is not None
 
     def apply_in_slices(self, pacer: Pacer, new_forecast: Callable[[StateReader], Forecast] | None = None) -> None:
         """Let *pacer* pause long entries from now on; see ``huton.core.replica.long_entries``."""
@@ -208,6 +228,7 @@ class Replica:
         """Abandon a partly applied entry and close the watchers, because the member is stopping."""
         self.has_partial_entry = self.has_partial_entry or self.is_applying
         self._applied.abandon_entry()
+        self.admission.pop_held()
         self.comparison.close()
         if not self.watchers.is_suspended:
             self.watchers.close()
@@ -320,6 +341,7 @@ class Replica:
         if committed.outcomes is None:
             self._committed[index], self._deferred_apply = id, Apply(index, (entry,))
             self.long_entries.on_started(now, index, entry)
+            self.admission.on_unknown_entries()
         else:
             self.writes.finish_writes(id, committed.outcomes)
             self._checkpoint_if_due()
@@ -361,6 +383,7 @@ class Replica:
             self.autopilot.on_approved(sender, message)
         elif type(message) is StateReport:
             self.comparison.on_report(now, sender, message, self._effects)
+            self.admission.on_report(sender, message.applied, message.room)
         elif type(message) is ShippedNotice:
             self.shipped = (sender, message.name)
 
@@ -373,8 +396,11 @@ class Replica:
                 self._requests.timeout_extension.announce(now, self._effects)
             case ApplySlice():
                 self._apply_slice(now)
+                self.admission.run_slice()
             case CheckpointPersisted():
                 self._on_checkpointed(now, event)
+            case CheckpointDeferred():
+                self._on_checkpoint_deferred(now, event)
             case SnapshotPersisted():
                 self._base = event.base
                 self._step_raft(now, Persisted(event.seq))
@@ -429,7 +455,7 @@ class Replica:
                 self._committed[effect.index] = effect.id
             elif type(effect) is not Apply:
                 self._handle_rare_effect(now, effect)
-            elif self._applied.is_blocked_on_checkpoint:
+            elif self._applied.is_blocked_on_checkpoint and not self._may_exceed_limits(effect.entries[0]):
                 assert self._deferred_apply is None, "the core must emit only one Apply at a time"
                 self._deferred_apply = effect
             else:
@@ -523,7 +549,7 @@ class Replica:
         """
         index = effect.first_index
         for position, entry in enumerate(effect.entries):
-            if position and self._applied.is_full:
+            if position and self._applied.is_full and not self._may_exceed_limits(entry):
                 self._deferred_apply = Apply(index, effect.entries[position:])
                 break
             was_paused = self._applied.paused is not None
@@ -551,6 +577,14 @@ class Replica:
                 self._requests.finish_applied(id, index, entry, outcomes)
             index = Index(index + 1)
         self._checkpoint_if_due()
+
+    def _may_exceed_limits(self, entry: Entry) -> bool:
+        """Return whether to apply *entry* although the unsaved changes are at their limit."""
+        if not self._applied.is_stalled:
+            return False
+        if entry.kind is not COMMAND or self._frees_space(entry.data):
+            return True
+        return self._applied.may_grow_while_stalled and self.admission.has_memory_for(entry.data)
 
     def _version_at(self, index: Index) -> int:
         """Return the data version (format of log and state) that is in effect at the log entry *index*."""
@@ -617,6 +651,20 @@ class Replica:
         self._applied.finish_checkpoint(event.changes_max, event.bytes_max)
         self._step_raft(now, core_events.Checkpointed(event.snapshot.index))
         self._checkpoint_if_due()
+        self._apply_deferred(now)
+
+    def _on_checkpoint_deferred(self, now: int, event: CheckpointDeferred) -> None:
+        """Go on applying, and replace the checkpoint if the latest changes make it smaller."""
+        applied = self._applied
+        if event.snapshot != applied.checkpointing:
+            return
+        applied.is_stalled = True
+        self._apply_deferred(now)
+        if now >= self._reseal_at and not self.raft.is_restoring and applied.would_checkpoint_shrink:
+            self._reseal_at = now + RESEAL_INTERVAL_NS
+            self._effects.append(applied.start_checkpoint(self.raft.log))
+
+    def _apply_deferred(self, now: int) -> None:
         if self.raft.is_restoring:
             return  # The snapshot covers the deferred entries, and the log no longer knows their data versions.
         if self.is_applying:

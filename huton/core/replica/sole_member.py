@@ -18,6 +18,7 @@ import attr
 
 from huton.core.raft import Raft
 from huton.core.raft.types import Entry, Index
+from huton.core.replica.admission import Admission
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.driver_interface import ClientWrite, ReplicaConfig, WriteSource
 from huton.core.replica.requests.write_results import result_from_outcome
@@ -58,6 +59,8 @@ class SoleMember:
         raft: Raft,
         applied: AppliedState,
         writes: PendingWrites,
+        *,
+        admission: Admission,
         has_effects: Callable[[], bool],
     ) -> None:
         self.unanswered: Unanswered | None = None
@@ -65,6 +68,7 @@ class SoleMember:
         self._raft: Final = raft
         self._applied: Final = applied
         self._writes: Final = writes
+        self._admission: Final = admission
         self._has_effects: Final = has_effects
         self._requests_max: Final = config.requests_max
         self._bytes_max: Final = min(
@@ -104,7 +108,8 @@ class SoleMember:
                     groups.append((session.id, session.acked_below, group))
                 group.append((sequence, command))
                 commands.append(command)
-            if self.may_refuse is not None and self.may_refuse(commands, size):
+            may_refuse = self.may_refuse is not None and self.may_refuse(commands, size)
+            if may_refuse or not self._admission.admits_at_once(commands, size):
                 return None
         except Exception:
             return None  # The general path reports the error to the write that caused it.

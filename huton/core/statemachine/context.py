@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 CHANGE_OVERHEAD_BYTES: Final = 300
@@ -58,12 +58,15 @@ class ChangeBuffer:
 
     Attributes:
         size: the estimated memory use in bytes: ``CHANGE_OVERHEAD_BYTES`` for each change, plus its records.
+        on_omitted: if set, called with the namespace, the key and the size of the new record of each change that a full
+            buffer shortens.
     """
 
-    __slots__ = ("_fields", "_writable", "size")
+    __slots__ = ("_fields", "_writable", "on_omitted", "size")
 
     def __init__(self) -> None:
         self.size = 0
+        self.on_omitted: Callable[[bytes, bytes, int], None] | None = None
         self._writable: list[Any] = []
         # The same list as ``_writable``, until ``freeze`` replaces it.
         self._fields: Sequence[Any] = self._writable
@@ -80,6 +83,8 @@ class ChangeBuffer:
         """
         size = self.size
         if size > COMMAND_CHANGES_BYTES_MAX:
+            if self.on_omitted is not None:
+                self.on_omitted(namespace, key, 0 if new is None else len(new))
             if old is not None:
                 old = OMITTED
             if new is not None and size > 2 * COMMAND_CHANGES_BYTES_MAX:

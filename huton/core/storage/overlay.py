@@ -146,6 +146,13 @@ class Overlay:
         return self._active.size + (0 if self._sealed is None else self._sealed.size)
 
     @property
+    def bytes_replaced(self) -> int:
+        """The part of ``bytes_total`` that is sealed and has changed again since. This visits all later changes."""
+        sealed = self._sealed_changes
+        keys = sealed.keys() & self._active_changes.keys()
+        return sum([len(key) + ENTRY_OVERHEAD_BYTES + len(sealed[key] or b"") for key in keys])
+
+    @property
     def changes_active(self) -> int:
         """The number of keys that have changed since the latest checkpoint began (with ``seal``)."""
         return len(self._active.changes)
@@ -222,6 +229,19 @@ class Overlay:
         self._active = _Generation()
         self._active_changes = self._active.changes
         return sealed.changes
+
+    def reseal(self) -> Mapping[bytes, bytes | None]:
+        """Like ``seal`` while a checkpoint is not durable yet: the result includes that checkpoint's changes."""
+        # Views and the earlier checkpoint may still read the old generations.
+        merged = _Generation()
+        merged.changes, merged.size = (
+            self._sealed_changes | self._active_changes,
+            self.bytes_total - self.bytes_replaced,
+        )
+        self._sealed, self._sealed_changes = merged, merged.changes
+        self._active = _Generation()
+        self._active_changes = self._active.changes
+        return merged.changes
 
     def drop_sealed(self) -> None:
         """Discard the buffered changes that ``seal`` froze. Call this once a checkpoint has made them durable.

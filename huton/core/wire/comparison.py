@@ -33,6 +33,7 @@ class StateReport:
         scan: the sender's last finished scan, if any.
         wants_scan: asks the leader for an entry after ``applied`` that starts a scan.
         is_copy: whether the sender's state comes from a snapshot, and no scan has confirmed it yet.
+        room: how many more bytes of data the sender can save, if it knows; see ``huton.core.replica.admission``.
     """
 
     applied: int
@@ -42,3 +43,4 @@ class StateReport:
     is_scanning: bool
     wants_scan: bool
     is_copy: bool = False
+    room: int | None = None

@@ -74,7 +74,10 @@ def test_full_disk_and_freed_space_are_each_reported_once() -> None:
         DiskSpaceChanged(has_space=False, reserve_bytes=reserve_bytes),
     )
     assert queue.defer_checkpoint() is None
-    assert queue.check_free_space(NO_FREE_SPACE) is None
+    assert queue.check_free_space(NO_FREE_SPACE) == DiskSpaceChanged(has_space=False)
+    assert queue.check_free_space(FREE_SPACE) is None  # The disk is full until the checkpoint fits.
+    assert queue.next_checkpoint() is not None
+    queue.finish_checkpoint(NO_FREE_SPACE)
 
     little = attrs.evolve(FREE_SPACE, state=FREE_SPACE.reserve // 2)
     assert queue.check_free_space(little) == DiskSpaceChanged(

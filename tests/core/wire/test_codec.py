@@ -223,6 +223,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
         scan=st.none() | st.builds(ScanResult, index=counted, records=counted, digest=st.binary()),
         is_scanning=st.booleans(),
         wants_scan=st.booleans(),
+        room=st.none() | numbers,
     ),
     PhaseReport: st.builds(PhaseReport, epoch=numbers, phase=st.sampled_from(Phase)),
     PhaseApproved: st.builds(PhaseApproved, epoch=numbers, phase=st.sampled_from(Phase)),
@@ -495,6 +496,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             scan=ScanResult(index=2, records=3, digest=b"d"),
             is_scanning=False,
             wants_scan=True,
+            room=7,
         ),
         18,
         {
@@ -505,6 +507,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             "is_scanning": False,
             "wants_scan": True,
             "is_copy": False,
+            "room": 7,
         },
     ),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),

@@ -24,7 +24,7 @@ from huton.core.kv.scripts.store import (
     find_script,
     flush_scripts,
 )
-from huton.core.kv.work import WorkMeter
+from huton.core.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.core.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
@@ -86,8 +86,11 @@ class ScriptCall(Call, frozen=True, tag=50):
             CommandFailed: the command failed.
         """
         context = ApplyContext(0, state.cluster_time, 0, INTEGER_MAX)
-        reply = self._run(self.environment(context, None, now), ScratchState(state), cursors)
-        check_result_size(len(encode_reply(reply)))
+        try:
+            reply = self._run(self.environment(context, None, now), ScratchState(state), cursors)
+            check_result_size(len(encode_reply(reply)))
+        except MemoryError:
+            raise CommandFailed(TOO_MUCH_WORK, "the node has too little memory for this script (ulimit -v)") from None
         return reply
 
     def _run(self, environment: CallEnvironment, state: ScratchState, cursors: LocalCursors | None = None) -> Reply:

@@ -11,7 +11,7 @@ majorities until a scan of the whole state has confirmed it. A sole voter needs 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from huton.core.raft import Raft
@@ -50,6 +50,7 @@ class Comparison:
         is_copy_in_doubt: whether the state is a copy that the connected voters may still refute, or that differs.
         needs_checkpoint: set when a scan has judged a copy. The replica clears it, and stores the outcome.
         scans: the last finished scan of each member, including this one.
+        room_to_report: returns ``StateReport.room``.
     """
 
     def __init__(self, config: ReplicaConfig, raft: Raft, applied: AppliedState, reachable: dict[NodeId, None]) -> None:
@@ -61,6 +62,7 @@ class Comparison:
         self.is_outvoted = self.is_disputed = False
         self.rivals: tuple[NodeId, ...] = ()
         self.scans: dict[NodeId, ScanResult] = {}
+        self.room_to_report: Callable[[], int | None] | None = None
         # The rivals in the last ``DisputeChanged``, or None if the disk may say something else.
         self._stored_rivals: tuple[NodeId, ...] | None = ()
         # Whether the current report of a rival shows the difference.
@@ -142,7 +144,7 @@ class Comparison:
                 self._reports.pop(peer, None)
         self.scans = {node: scan for node, scan in self.scans.items() if node == self._me or node in self._raft.peers}
 
-    def _own_report(self) -> StateReport:
+    def _own_report(self, room: int | None = None) -> StateReport:
         applied = self._applied
         return StateReport(
             applied=applied.index,
@@ -152,10 +154,11 @@ class Comparison:
             is_scanning=self._scan is not None,
             wants_scan=self._wants_scan,
             is_copy=applied.is_copy,
+            room=room,
         )
 
     def _send_report(self, now: int, out: list[Effect]) -> None:
-        report = self._own_report()
+        report = self._own_report(self.room_to_report() if self.room_to_report and self._raft.peers else None)
         if self._applied.revisions.version >= COMPARISON_SINCE and (report != self._sent or now >= self._repeat_at):
             self._sent, self._repeat_at = report, now + REPEAT_INTERVALS * self._interval_ns
             out.extend([Send(peer, report) for peer in self._raft.peers if peer in self._reachable])

@@ -12,6 +12,7 @@ from huton.core.raft import Raft
 from huton.core.raft import effects as core
 from huton.core.raft import events as core_events
 from huton.core.raft.types import Entry, Index, NodeId, RequestId, Role
+from huton.core.replica.admission import Admission
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.driver_interface import Effect, ReplicaConfig, Send
 from huton.core.replica.requests.forwarded import ForwardedRequests, is_forwarded
@@ -58,6 +59,7 @@ class RequestRouter:
         epoch: see ``Replica``.
         raft: the Raft core; read-only.
         applied: the locally applied state.
+        admission: checks that the leader has room for the effects of its proposals.
         allowed_when_full: returns whether a command is accepted on a full disk.
         step_raft: steps the core and handles its effects.
 
@@ -78,6 +80,7 @@ class RequestRouter:
         epoch: int,
         raft: Raft,
         applied: AppliedState,
+        admission: Admission,
         allowed_when_full: Callable[[bytes], bool],
         step_raft: Callable[[int, core_events.Event], None],
     ) -> None:
@@ -85,6 +88,7 @@ class RequestRouter:
         self._epoch = epoch
         self._raft = raft
         self._applied = applied
+        self._admission = admission
         self._step_raft = step_raft
         self.writes: Final = PendingWrites(config, allowed_when_full)
         self.reads: Final = PendingReads(config)
@@ -124,6 +128,7 @@ class RequestRouter:
 
     def abort_all(self) -> None:
         """Finish all pending requests, because the node is stopping."""
+        self._reject_held()
         self.writes.abort_all()
         self.reads.abort_all()
         self.reads.caught_up = None  # The core has halted.
@@ -137,9 +142,15 @@ class RequestRouter:
         self.is_leader = effect.leader == self._config.raft.id
         if effect.role is Role.LEADER:
             self.forwarded.on_elected(effect.term)
+            self._admission.on_unknown_entries()
         else:
+            self._reject_held()
             self.forwarded.reject_queued()
         self._requeue_lost(self._leader)
+
+    def _reject_held(self) -> None:
+        for id in self._admission.pop_held():
+            self.finish_write(id, WriteOutcome(OutcomeStatus.NOT_LEADER))
 
     def on_peer_reachable(self, peer: NodeId) -> None:
         """Record that a connection to *peer* is up."""
@@ -199,6 +210,8 @@ class RequestRouter:
 
         When capacity is short, local and forwarded writes take turns going first.
         """
+        if self._admission.held:
+            self._propose(now, (), out, has_forwarded=True)
         while (
             self.is_leader
             and (self.forwarded.queue or self.writes.queue.queued)
@@ -214,18 +227,30 @@ class RequestRouter:
             proposals = (*forwarded, *local) if forwarded else local
             if not proposals:
                 return
-            for _, data in proposals:
-                if len(data) > LARGE_ENTRY_BYTES:
-                    self.timeout_extension.announce(now, out)
-            self._step_raft(now, core_events.Propose(proposals, self.forwarded.pop_requesters() if forwarded else ()))
+            self._propose(now, proposals, out, has_forwarded=bool(forwarded))
+
+    def _propose(
+        self, now: int, proposals: tuple[tuple[RequestId, bytes], ...], out: list[Effect], *, has_forwarded: bool
+    ) -> None:
+        """Leader: pass on to the Raft core what there is room for, of the held and the new *proposals*."""
+        proposals, rejected = self._admission.admit(proposals), self._admission.rejected
+        while rejected:
+            self.finish_write(rejected.pop(0), WriteOutcome(OutcomeStatus.STORAGE_FULL))
+        if not proposals:
+            return
+        for _, data in proposals:
+            if len(data) > LARGE_ENTRY_BYTES:
+                self.timeout_extension.announce(now, out)
+        self._step_raft(now, core_events.Propose(proposals, self.forwarded.pop_requesters() if has_forwarded else ()))
 
     def _capacity_bytes(self) -> int:
         """Leader: return how many bytes of commands may be proposed now."""
         if self._raft.disk_full:
             return UNLIMITED_BYTES  # The core rejects them immediately, so they need not wait.
+        capacity = self._raft.proposal_capacity_bytes - self._admission.held_bytes
         if self.is_delayed:
-            return self._raft.proposal_capacity_bytes  # Renewals must reach the log before their leases expire.
-        return 0 if self._applied.is_blocked_on_checkpoint else self._raft.proposal_capacity_bytes
+            return capacity  # Renewals must reach the log before their leases expire.
+        return 0 if self._applied.is_blocked_on_checkpoint else capacity
 
     # ------------------------------------------------------------------ returning results
 
@@ -271,6 +296,7 @@ class RequestRouter:
 
         This node proposed the entry, with the proposal id *id*.
         """
+        self._admission.finish(id, outcomes)
         if is_forwarded(id):
             # The sender can look up an omitted result only in a session, so it must receive the id of a new session.
             send_all = self._applied.revisions.version < OMITTED_RESULTS_SINCE or entry.data == REGISTER_SESSION
@@ -293,6 +319,7 @@ class RequestRouter:
 
     def finish_write(self, id: RequestId, outcome: WriteOutcome) -> None:
         """Report a proposal of this node that was rejected, or whose outcome is unknown."""
+        self._admission.finish(id, [])
         if is_forwarded(id):
             self.forwarded.reply_write(id, outcome)
         else:
@@ -310,7 +337,7 @@ class RequestRouter:
         writes, reads, read_your_writes, applied = self.writes, self.reads, self._read_your_writes, self._applied
         if writes.finished_out_of_order is not None:
             writes.resolve_overtaken(applied.sessions.find)
-        if route and (writes.queue.queued or reads.unsent or self.forwarded.queue):
+        if route and (writes.queue.queued or reads.unsent or self.forwarded.queue or self._admission.held):
             self._route(now, out)
         if reads.awaiting_apply:
             reads.on_applied(applied.index)

@@ -48,11 +48,14 @@ def session_expired_error(*, attempt_lost: bool) -> RequestError:
     return SessionOver("the session expired; this node has written nothing")
 
 
-def disk_full_error(*, attempt_lost: bool) -> RequestError:
-    """Return the error for a full disk. *attempt_lost* is true if an earlier attempt has an unknown outcome."""
+def disk_full_error(reason: str = "", *, attempt_lost: bool) -> RequestError:
+    """Return the error for a full disk, with the leader's *reason* if it has given one.
+
+    *attempt_lost* is true if an earlier attempt has an unknown outcome.
+    """
     if attempt_lost:
         return OutcomeUnknown(f"the disk is full and an earlier attempt got no reply; {OUTCOME_UNKNOWN_HINT}")
-    return StorageFull("the disk is full, or the storage quota or ulimit -v is reached; nothing was written")
+    return StorageFull(reason or "the disk is full, or the storage quota or ulimit -v is reached; nothing was written")
 
 
 def timeout_error(*, tried: bool, had_leader: bool) -> RequestError:

@@ -573,7 +573,7 @@ class PendingWrites:
         else:
             del write.attempts[attempt_id]
             self._release_attempt(attempt_id)
-            self._handle_not_appended(id, write, attempt_id, status)
+            self._handle_not_appended(id, write, attempt_id, outcome)
 
     def resolve_overtaken(self, find: Callable[[int], Session | None]) -> None:
         """Finish the pending writes that were overtaken: a later write of the same session has already finished.
@@ -609,13 +609,13 @@ class PendingWrites:
             del self._attempts[attempt_id]
 
     def _handle_not_appended(
-        self, id: RequestId, write: PendingWrite, attempt_id: RequestId, status: OutcomeStatus
+        self, id: RequestId, write: PendingWrite, attempt_id: RequestId, outcome: WriteOutcome
     ) -> None:
         """Retry or fail a write after the attempt *attempt_id* did not take effect.
 
         The write may have been sent more than once, so a different attempt may still have applied it.
         """
-        match status:
+        match outcome.status:
             case OutcomeStatus.OVERLOADED if attempt_id == write.attempt_id:
                 # Retry after a pause.
                 self._paused = True
@@ -623,7 +623,7 @@ class PendingWrites:
             case OutcomeStatus.STORAGE_FULL if attempt_id == write.attempt_id:
                 self._disk_full_leader = write.sent_to
                 if write.sent_separately or not self._frees_space(write.data):
-                    self._fail_disk_full(id)
+                    self._fail_disk_full(id, outcome.message)
                 else:
                     # Other commands in the same entry need space; retry this one separately.
                     self.queue.requeue(id, write)
@@ -644,7 +644,7 @@ class PendingWrites:
             case _:
                 self._retry_with_next_leader(id, write, attempt_id)
 
-    def _fail_disk_full(self, id: RequestId) -> None:
+    def _fail_disk_full(self, id: RequestId, reason: str = "") -> None:
         """Fail a write because the leader's disk is full.
 
         If the write must be retried until its outcome is known (``keeps_retrying``), it stays pending instead and is
@@ -652,7 +652,7 @@ class PendingWrites:
         """
         write = self._writes[id]
         if not write.keeps_retrying:
-            self._complete(id, disk_full_error(attempt_lost=bool(write.attempts)))
+            self._complete(id, disk_full_error(reason, attempt_lost=bool(write.attempts)))
 
     def _retry_with_next_leader(self, id: RequestId, write: PendingWrite, attempt_id: RequestId) -> None:
         """Requeue a write for the next leader, because the attempt *attempt_id* will get no further reply.

@@ -90,6 +90,11 @@ def encode_batch(groups: Sequence[SessionCommands]) -> bytes:
     return bytes((_BATCH,)) + _encoder.encode(groups)
 
 
+def is_batch(data: bytes) -> bool:
+    """Return whether the entry payload *data* is a batch."""
+    return data[0] == _BATCH
+
+
 def decode_commands(data: bytes) -> list[SessionCommands] | None:
     """Return the commands in the envelope *data*, or None if it is not a valid envelope."""
     kind = data[:1]

@@ -1,0 +1,395 @@
+"""The leader's check that it can save the effects of commands, before they enter the log.
+
+A short command can write far more than its own size, and all members must apply whatever is in the log. So the leader
+compares each proposal with its *room*: its free disk space, quota and address space, less the unsaved changes and the
+claims of the proposals that it has not applied yet.
+
+1. If an upper bound on the proposal's effects fits, the leader appends it, and the bound is its claim.
+2. Otherwise the proposal waits until the earlier ones are applied. A *trial* then runs it on a view of the state.
+3. If a command does not fit, the leader writes a checkpoint, which may free space, and repeats the trial.
+4. The leader appends the proposal without the commands that still do not fit. Their callers get ``StorageFull``.
+
+The room is also limited to what a quorum has reported. Only the leader decides, and the log contains ordinary entries,
+so members of any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Final
+
+import attr
+
+from huton._util.pacing import CURRENT, Computation, Interrupted
+from huton.core.raft import Raft
+from huton.core.raft.types import NodeId, RequestId
+from huton.core.replica.applier import AppliedState
+from huton.core.replica.disk_queue import UNLIMITED, WRITE_OVERHEAD_PAGES, floor_bytes
+from huton.core.replica.driver_interface import Growth
+from huton.core.replica.sessions.encoding import (
+    SessionCommands,
+    decode_commands,
+    encode_batch,
+    is_batch,
+    last_sequences,
+)
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.storage.interface import FreeSpace, PinnedState
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
+from huton.errors import StorageError
+
+ROOM_BYTES_MIN: int = 64 << 10
+"""Commands that need no more than this in total are left to the reserve, until the disk counts as full."""
+
+MEMORY_FACTOR: Final = 3
+"""Until a checkpoint ends, its data is in the address space three times: in the overlay, as new pages, and mapped."""
+
+UNKNOWN_ENTRY_BYTES: Final = 2 << 30
+"""The claim of an unapplied entry that was not admitted here, such as one from an earlier leader."""
+
+REPORTED_BYTES: Final = 1 << 20
+"""The precision with which members report their room."""
+
+Proposal = tuple[RequestId, bytes]
+
+_SECOND: Final = itemgetter(1)
+_REFUSED: Final = WriteOutcome(
+    OutcomeStatus.STORAGE_FULL,
+    message="the disk, the storage quota or ulimit -v leaves no room for this write; nothing was written",
+)
+
+
+@attr.s(auto_attribs=True)
+class Room:
+    """The bytes that further commands may use.
+
+    Attributes:
+        data: for new records, as far as the quota and the address space limit them.
+        disk: for new records and log entries. They may use a quarter of the reserve, so that deletes keep working.
+        pages: for these and the pages that a checkpoint copies, which the next one frees again.
+        stored: the size of the state, which bounds those copies.
+        page: the page size.
+    """
+
+    data: int
+    disk: int
+    pages: int
+    stored: int
+    page: int
+
+    def fits(self, log_bytes: int, size: int, records: int) -> bool:
+        """Return whether there is room for *records* changes of *size* bytes, and for *log_bytes* of commands."""
+        if size + log_bytes <= ROOM_BYTES_MIN:
+            return True
+        copied = min(self.stored, records * self.page) + WRITE_OVERHEAD_PAGES * self.page
+        return size <= self.data and size + log_bytes <= self.disk and size + log_bytes + copied <= self.pages
+
+
+@attr.s(auto_attribs=True)
+class Verdict:
+    """The result of the trial of one proposal.
+
+    Attributes:
+        admitted: the commands that fit.
+        refused: the positions of the others.
+        claim: the space that the admitted commands need.
+    """
+
+    admitted: list[SessionCommands]
+    refused: list[int]
+    claim: int
+
+
+class Admission:
+    """Decides when the leader's proposals enter the log, and with which commands. It admits all until ``enable``.
+
+    Args:
+        request_checkpoint: starts a checkpoint of the applied changes, unless one is in progress.
+
+    Attributes:
+        held: the proposals that wait for a trial, in order.
+        held_bytes: their total size.
+        rejected: proposals without any room that could not be shortened. The caller must answer and remove them.
+        trial: the trial that runs in slices, if any.
+    """
+
+    def __init__(self, raft: Raft, applied: AppliedState, request_checkpoint: Callable[[], None]) -> None:
+        self.held: Final[deque[Proposal]] = deque()
+        self.held_bytes = 0
+        self.rejected: Final[list[RequestId]] = []
+        self.trial: Computation[list[Verdict]] | None = None
+        self._raft: Final = raft
+        self._applied: Final = applied
+        self._request_checkpoint: Final = request_checkpoint
+        self._growth: Growth | None = None
+        self._free_space: Callable[[], FreeSpace]
+        self._free_memory: Callable[[], int]
+        self._claims: dict[RequestId, int] = {}
+        self._claimed = 0
+        self._refused: dict[RequestId, list[int]] = {}
+        # The entries up to this index have no claim.
+        self._unknown_index = 0
+        # The index that a checkpoint must reach before the held proposals get their second trial, or 0.
+        self._save_index = 0
+        self._view: PinnedState | None = None
+        self._verdicts: list[Verdict] | None = None
+        # The size that this member's state can reach before each peer, and before a quorum of ``_quorums``, is full.
+        self._capacities: dict[NodeId, int] = {}
+        self._quorum_capacity = UNLIMITED
+        self._quorums: object = None
+        # The last entry that has added much data, and the unsaved bytes after the last entry.
+        self._large_index = self._unsaved = 0
+
+    def enable(self, growth: Growth, free_space: Callable[[], FreeSpace], free_memory: Callable[[], int]) -> None:
+        """Check proposals from now on. *free_memory* returns the address space that commands may still use."""
+        self._growth, self._free_space, self._free_memory = growth, free_space, free_memory
+
+    def admits_at_once(self, commands: Sequence[bytes], size: int) -> bool:
+        """Return whether a sole member with nothing in progress may commit *commands*, which have a small *size*."""
+        growth = self._growth
+        return growth is None or growth.is_plain(commands) or self._claim_for(growth, commands, size) >= 0
+
+    def admit(self, proposals: tuple[Proposal, ...]) -> tuple[Proposal, ...]:
+        """Return what to propose now, of the held and the new *proposals*. Call this after every event while some wait.
+
+        The caller must report the end of each returned proposal to ``finish``.
+        """
+        growth, held = self._growth, self.held
+        if growth is None:
+            return proposals
+        admitted: list[Proposal] = []
+        for proposal in proposals:
+            if self._may_overtake(growth, proposal[1]) if held else self._claim(growth, proposal):
+                admitted.append(proposal)
+            else:
+                held.append(proposal)
+                self.held_bytes += len(proposal[1])
+        while held and self.trial is None:
+            if self._verdicts is not None:
+                self._conclude(self._verdicts, admitted)
+            elif self._must_wait():
+                break
+            else:
+                while held and self._claim(growth, held[0]):
+                    admitted.append(self._pop())
+                    self._save_index = 0
+                if held and not self._claims:
+                    self._start_trial(growth)
+        return tuple(admitted)
+
+    def finish(self, id: RequestId, outcomes: list[WriteOutcome]) -> None:
+        """Release the claim of the proposal *id*, and insert the outcomes of its refused commands into *outcomes*."""
+        self._claimed -= self._claims.pop(id, 0)
+        if self._refused:
+            for position in self._refused.pop(id, []):
+                outcomes.insert(position, _REFUSED)
+        if self._capacities:
+            before, self._unsaved = self._unsaved, self._applied.overlay.bytes_total
+            if self._unsaved > before + REPORTED_BYTES:
+                self._large_index = self._applied.index
+
+    def room_to_report(self) -> int | None:
+        """Return how much more data this member can save, or None if that is unknown."""
+        if self._growth is None:
+            return None
+        try:
+            room = self._own_room(self._free_space(), self._applied.overlay.bytes_total)
+        except (OSError, StorageError):
+            return None
+        return max(0, min(room.data, room.disk)) // REPORTED_BYTES * REPORTED_BYTES
+
+    def on_report(self, peer: NodeId, applied: int, room: int | None) -> None:
+        """Record the *room* that *peer* had after it had applied the entries up to *applied*."""
+        if self._growth is None or (applied < self._large_index and peer in self._capacities):
+            return
+        try:
+            stored = self._free_space().state_used + self._applied.overlay.bytes_total
+        except (OSError, StorageError):
+            return
+        self._capacities = {id: size for id, size in self._capacities.items() if id in self._raft.peers}
+        self._capacities[peer] = UNLIMITED if room is None else stored + room + REPORTED_BYTES
+        self._quorums = None
+
+    def has_memory_for(self, data: bytes) -> bool:
+        """Return whether it is certain that the address space suffices to apply the entry payload *data*."""
+        growth = self._growth
+        return growth is None or growth.bound(_commands_in(data), len(data), 1 << 40) <= self._free_memory()
+
+    def on_unknown_entries(self) -> None:
+        """Record that the log's unapplied entries have no claims."""
+        self._unknown_index = self._raft.log.last_index
+
+    def run_slice(self) -> None:
+        """Continue ``trial``, if there is one."""
+        if self.trial is not None and self.trial.run_slice():
+            self._verdicts = self.trial.result
+            self._end_trial()
+
+    def pop_held(self) -> list[RequestId]:
+        """Give up on the held proposals, none of which is in the log, and return their ids."""
+        self._end_trial()
+        ids = [id for id, _ in self.held]
+        self.held.clear()
+        self._verdicts, self._save_index, self.held_bytes = None, 0, 0
+        return ids
+
+    def _pop(self) -> Proposal:
+        self.held_bytes -= len(self.held[0][1])
+        return self.held.popleft()
+
+    def _may_overtake(self, growth: Growth, data: bytes) -> bool:
+        """Return whether *data*, such as the renewal of a lease, needs no room and follows no held write of its own."""
+        sessions = dict(last_sequences(data))
+        for _, earlier in self.held:
+            for id, _sequence in last_sequences(earlier):
+                if id in sessions:
+                    return False
+        return not growth.bound(_commands_in(data), len(data), 0)
+
+    # ------------------------------------------------------------------ bounds
+
+    def _claim(self, growth: Growth, proposal: Proposal) -> bool:
+        """Claim the upper bound on the effects of *proposal*, and return whether it fits."""
+        id, data = proposal
+        claim = self._claim_for(growth, _commands_in(data), len(data))
+        if claim >= 0:
+            self._claims[id] = claim
+            self._claimed += claim
+        return claim >= 0
+
+    def _quorum_room(self, stored: int) -> int:
+        """Return how much more a quorum can save, if this member has *stored* bytes."""
+        quorums = self._raft.state.quorums
+        if quorums is not self._quorums:
+            self._quorums, self._quorum_capacity = quorums, UNLIMITED
+            for voters in quorums:
+                capacities = sorted([self._capacities.get(voter, UNLIMITED) for voter in voters])
+                self._quorum_capacity = min(self._quorum_capacity, capacities[(len(voters) - 1) // 2])
+        return self._quorum_capacity - stored
+
+    def _claim_for(self, growth: Growth, commands: Sequence[bytes], size: int) -> int:
+        """Return an upper bound on the effects of *commands* if that fits, and otherwise -1."""
+        try:
+            space = self._free_space()
+        except (OSError, StorageError):
+            return 0  # Writing the entry reports the error.
+        unsaved = self._applied.overlay.bytes_total
+        bound = growth.bound(commands, size, space.state_used + unsaved)
+        room = self._free_memory() // MEMORY_FACTOR
+        if not self._raft.disk_full:  # Otherwise the Raft core accepts only deletes.
+            room = min(room, space.state + space.reserve // 4, self._quorum_room(space.state_used))
+        room -= 2 * unsaved
+        if self._unknown_index > self._applied.index:
+            room -= UNKNOWN_ENTRY_BYTES * (self._unknown_index - self._applied.index)
+        return bound if not bound or self._claimed + bound <= max(room, ROOM_BYTES_MIN) else -1
+
+    # ------------------------------------------------------------------ trials
+
+    def _must_wait(self) -> bool:
+        """Return whether the state or the free space may still change before the first held proposal."""
+        raft, applied = self._raft, self._applied
+        if self._claims or applied.index < self._unknown_index or applied.paused is not None:
+            return True
+        if raft.checkpoint_index >= self._save_index or raft.disk_full:
+            return False
+        self._request_checkpoint()
+        return applied.checkpointing is not None
+
+    def _own_room(self, space: FreeSpace, unsaved: int) -> Room:
+        copied = min(space.state_used, self._applied.overlay.changes_total * space.page)
+        return Room(
+            data=min(space.state + space.reserve, self._free_memory() // MEMORY_FACTOR) - unsaved,
+            disk=space.disk - space.reserve * 3 // 4 - unsaved,
+            pages=space.disk - floor_bytes(space) - unsaved - copied,
+            stored=space.state_used,
+            page=space.page,
+        )
+
+    def _has_memory(self) -> bool:
+        return self._free_memory() > 0
+
+    def _start_trial(self, growth: Growth) -> None:
+        """Try the held proposals at once, or start ``trial`` if that takes long."""
+        applied, pacer = self._applied, self._applied.pacer
+        entries = [decode_commands(data) or [] for _, data in self.held]
+        space, unsaved = self._free_space(), applied.overlay.bytes_total
+        room = self._own_room(space, 2 * unsaved)
+        room.data = min(room.data, self._quorum_room(space.state_used + unsaved))
+        try_all = partial(self._try_all, growth, entries, room)
+        try:
+            if pacer is not None:
+                CURRENT.check = pacer.check
+            self._verdicts = try_all(applied.overlay)
+        except Interrupted:
+            assert pacer is not None, "only a pacer interrupts"
+            self._view = applied.overlay.pin()  # The leader's maintenance goes on meanwhile.
+            self.trial = pacer.start(partial(try_all, self._view))
+        finally:
+            CURRENT.check = None
+
+    def _end_trial(self) -> None:
+        if self.trial is not None:
+            self.trial.close()
+        if self._view is not None:
+            self._view.close()
+        self.trial = self._view = None
+
+    def _try_all(
+        self, growth: Growth, entries: list[list[SessionCommands]], room: Room, state: StateReader
+    ) -> list[Verdict]:
+        trial = growth.start_trial(state, room.page, self._has_memory)
+        revisions, index = self._applied.revisions, self._raft.log.last_index
+        revision, log_bytes = max(revisions.last, index), 0
+        size_max = max(min(room.data, room.disk), ROOM_BYTES_MIN)
+        verdicts: list[Verdict] = []
+        for groups in entries:
+            verdict, position, work, start = Verdict([], [], 0), 0, 0, trial.size + log_bytes
+            for id, acked_below, commands in groups:
+                session, admitted = self._applied.sessions.find(id), []
+                for sequence, command in commands:
+                    context = ApplyContext(index, self._raft.cluster_time, revision + 1, revisions.version)
+                    context.earlier_work = work
+                    is_repeated = session is not None and sequence <= session.last_sequence
+                    if is_repeated or trial.run(
+                        context, command, size_max, partial(room.fits, log_bytes + len(command))
+                    ):
+                        admitted.append((sequence, command))
+                        revision, work, log_bytes = revision + 1, work + context.work, log_bytes + len(command)
+                    else:
+                        verdict.refused.append(position)
+                    position += 1
+                if admitted:
+                    verdict.admitted.append((id, acked_below, admitted))
+            verdict.claim = max(0, trial.size + log_bytes - start)
+            verdicts.append(verdict)
+        return verdicts
+
+    def _conclude(self, verdicts: list[Verdict], admitted: list[Proposal]) -> None:
+        """Add the held proposals to *admitted*, unless a checkpoint could make room for more of their commands."""
+        self._verdicts = None
+        has_refusals = sum([len(verdict.refused) for verdict in verdicts]) > 0
+        if has_refusals and not self._save_index and self._applied.overlay.changes_total and not self._raft.disk_full:
+            self._save_index = self._applied.index
+            return
+        self._save_index = 0
+        for verdict in verdicts:
+            id, data = self._pop()
+            if verdict.refused:
+                if not is_batch(data):
+                    self.rejected.append(id)
+                    continue
+                # Even an empty entry is written, because a log write is what detects a full disk.
+                data, self._refused[id] = encode_batch(verdict.admitted), verdict.refused
+            self._claims[id] = verdict.claim
+            self._claimed += verdict.claim
+            admitted.append((id, data))
+
+
+def _commands_in(data: bytes) -> list[bytes]:
+    commands: list[bytes] = []
+    for group in decode_commands(data) or []:
+        commands.extend(map(_SECOND, group[2]))
+    return commands
