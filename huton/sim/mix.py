@@ -47,7 +47,7 @@ ROTATIONS: Final = (
         "elections elections elections old-copies": 22,
         "reconfigurations": 24, "full-disks": 18, "versions": 10, "catch-ups": 10, "divergence": 10,
         "moments": 10, "restarts": 9, "tails": 7, "recoveries": 6, "members": 4, "downtime": 12,
-        "duplicates": 10, "overlaps": 12, "alone": 8,
+        "duplicates": 10, "overlaps": 12, "alone": 8, "small-disks": 6,
     }),
     # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
     *_short_runs("core", {

@@ -36,6 +36,7 @@ from huton.sim.workloads.archive import ArchiveWorkload
 from huton.sim.workloads.backup_check import BackupScheduleCheck
 from huton.sim.workloads.backups import BackupClient
 from huton.sim.workloads.bank import BankClient, local_backend
+from huton.sim.workloads.bitmaps import BitmapClient
 from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.consumers import make_consumers
 from huton.sim.workloads.datatypes.check import ValueModelCheck
@@ -249,6 +250,13 @@ WORKLOADS: Final = (
         guarantee="script results",
         start=_numbered(ScriptClient),
         violations=("scripts",),
+    ),
+    Workload(
+        option="workload.bitmap_writers",
+        label="bitmap client",
+        guarantee="room for acknowledged writes",
+        start=_numbered(BitmapClient),
+        violations=("room",),
     ),
     Workload(
         option="workload.backup_writers",

@@ -56,6 +56,22 @@ def test_map_starts_small_and_grows_up_to_the_quota(state: LmdbState) -> None:
     assert mapped_bytes(state) == QUOTA + QUOTA // 8
 
 
+def test_checkpoint_without_memory_is_refused_and_can_be_repeated(state: LmdbState) -> None:
+    def changes() -> Iterator[tuple[bytes, bytes]]:
+        yield b"c", VALUE
+        raise MemoryError
+
+    class Changes:
+        __iter__ = staticmethod(changes)
+
+    with pytest.raises(NoSpace, match="ulimit -v"):
+        state.write(Changes(), state.checkpoint)
+    assert state.reader.get(b"c") is None
+
+    state.write([(b"c", VALUE)], state.checkpoint)
+    assert state.reader.get(b"c") == VALUE
+
+
 def test_file_that_its_map_has_extended_is_trimmed_only_after_a_commit(
     state: LmdbState, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,8 @@ NOT_LOWERED: Final = {
     "RECORDS_MAX",
     # Only a real node that is nearly full reads this limit. tests/core/kv/test_pushes.py lowers it.
     "TRIAL_WORK_MAX",
+    # Runs create too little data for this limit. tests/core/replica/test_admission.py lowers it.
+    "STALLED_BYTES_MAX",
     # Runs reach this limit without lowering it.
     "SHORT_RESULT_BYTES_MAX",
     # A leader refuses further processes until its term ends, which the checks of liveness would report.

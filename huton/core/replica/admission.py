@@ -324,11 +324,16 @@ class Admission:
                 CURRENT.check = pacer.check
             self._verdicts = try_all(applied.overlay)
         except Interrupted:
-            assert pacer is not None, "only a pacer interrupts"
-            self._view = applied.overlay.pin()  # The leader's maintenance goes on meanwhile.
-            self.trial = pacer.start(partial(try_all, self._view))
+            pass
         finally:
             CURRENT.check = None
+        if self._verdicts is None and pacer is not None:
+            try:
+                self._view = applied.overlay.pin()  # Other entries are applied between the slices.
+            except StorageError:
+                self._verdicts = try_all(applied.overlay)  # Too many views are open.
+            else:
+                self.trial = pacer.start(partial(try_all, self._view))
 
     def _end_trial(self) -> None:
         if self.trial is not None:

@@ -282,7 +282,7 @@ class DiskQueue:
             self.full = False
             return DiskSpaceChanged(has_space=True)
         known = self._reserve_bytes, self._log_full
-        self._reserve_bytes = 0 if self._has_deferred_checkpoint else _usable_reserve_bytes(free_space)
+        self._reserve_bytes = _usable_reserve_bytes(free_space)
         self._log_full = _is_log_full(free_space.log, free_space)
         if (self._reserve_bytes, self._log_full) == known:
             return None

@@ -69,6 +69,7 @@ def _queue_counters(replica: Replica) -> Iterator[tuple[str, int, int]]:
     open_here = sum(id < 0 for id in replica._committed.values()) + sum(p.id < 0 for p in state.proposals)
     reads = [*state.reads_waiting, *(id for pending in state.read_rounds for id in pending.requests)]
     held = [id for id, _ in state.transfer.held] if state.transfer is not None else []
+    held += [id for id, _ in replica.admission.held]
     others = open_here + len(forwarded.queue) + sum(id < 0 for id in (*reads, *held))
     yield "forwarded requests", len(forwarded._requests), others
     overlay = replica.state

@@ -151,7 +151,9 @@ def _queue_sizes(member: SimMember) -> Iterator[tuple[str, int, int]]:
     yield "client sessions", len(member.replica.sessions.client_sessions), options.sessions_max
     assert isinstance(overlay, Overlay)
     bound = OVERLAY_FACTOR * options.disk.overlay_bytes_max + config.append_bytes_max + BATCH_SLACK_BYTES
-    yield "bytes in its overlay", overlay.bytes_total, bound
+    # One command can create any amount of data, and a member that cannot save its state goes on applying.
+    if not (options.workload.bitmap_writers or member.disk.has_stalled):
+        yield "bytes in its overlay", overlay.bytes_total, bound
 
 
 def _sum_without_largest(sizes: Sequence[int]) -> int:

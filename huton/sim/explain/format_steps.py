@@ -35,6 +35,7 @@ from huton.core.replica import (
     Answer,
     ApplySlice,
     Checkpoint,
+    CheckpointDeferred,
     CheckpointPersisted,
     Effect,
     LocalReadReady,
@@ -115,6 +116,8 @@ def _format_disk_event(step: RecordedStep) -> list[str]:
     match step.event:
         case CheckpointPersisted(snapshot=snapshot):
             return [f"has synced the checkpoint at entry {snapshot.index}"]
+        case CheckpointDeferred(snapshot=snapshot):
+            return [f"has no space for the checkpoint at entry {snapshot.index}"]
         case DiskSpaceChanged(has_space=enough):
             return ["detects that its disk has free space again" if enough else "detects that its disk is full"]
         case _:

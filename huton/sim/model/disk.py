@@ -9,11 +9,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Generic
 
+import attrs
+
 from huton.core.raft.effects import Persist, PersistSnapshot, ReadLog
 from huton.core.raft.events import LogRead, PersistFailed
-from huton.core.raft.types import Entry, Index
-from huton.core.replica import Checkpoint
+from huton.core.raft.types import COMMAND, Entry, Index
+from huton.core.replica import Checkpoint, CheckpointDeferred
+from huton.core.replica.admission import ROOM_BYTES_MIN
 from huton.core.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
+from huton.core.statemachine import FIRST_KEY
 from huton.core.storage.interface import FreeSpace
 from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord
@@ -43,6 +47,8 @@ class SimDisk(Generic[MemberT]):
         fail_next_sync: whether the next sync of the log or of a checkpoint fails.
         failed: whether a sync has failed. The process then exits without handling further events.
         queue: the process's pending disk operations.
+        capacity: the size of the largest state that the member can save, or 0 for no limit.
+        has_stalled: whether the process has had to defer a checkpoint.
         slowdowns: the latency multiplier of each active fault, by fault id.
     """
 
@@ -60,6 +66,10 @@ class SimDisk(Generic[MemberT]):
         self._filled_by: dict[str, None] = {}
         self._reserve_lost = 0.0
         self._free_space = UNLIMITED_SPACE
+        options = world.options.disk
+        spread = round(options.capacity_bytes * options.capacity_spread)
+        self.capacity = options.capacity_bytes - (spread and world.rng.between(0, spread, "capacity", member.name))
+        self.has_stalled = self._is_retry_scheduled = False
         self._draw = world.rng.series("disk", member.name)
         self._draw_count = 0
         self._latency_draws: tuple[int, ...] = ()
@@ -78,12 +88,12 @@ class SimDisk(Generic[MemberT]):
         self._storage.crash(kept, keep_checkpoint=surviving_fraction >= 0.5)
         queue, self.queue = self.queue, DiskQueue()
         queue.abort_snapshots()
-        self.fail_next_sync = self.failed = False
+        self.fail_next_sync = self.failed = self.has_stalled = self._is_retry_scheduled = False
 
     def clear_faults(self) -> None:
         """End all disk faults."""
         self.slowdowns.clear()
-        self.fail_next_sync = False
+        self.fail_next_sync, self.capacity = False, 0
         self.release_space()
         self.resume()
 
@@ -153,11 +163,35 @@ class SimDisk(Generic[MemberT]):
             self._free_space = UNLIMITED_SPACE
         self._poll_free_space()
 
+    def free_quota(self) -> FreeSpace:
+        """Return what is left of ``capacity``. The space that a fault takes comes as a surprise to the member."""
+        if not self.capacity:
+            return UNLIMITED_SPACE
+        used = self._state_bytes()
+        return attrs.evolve(UNLIMITED_SPACE, state=self.capacity - used, state_used=used)
+
+    def _state_bytes(self) -> int:
+        return sum([len(key) + len(value) for key, value in self._storage.state().scan(FIRST_KEY, None)])
+
+    def _exceeds_capacity(self, effect: Checkpoint) -> bool:
+        """Return whether the state would outgrow ``capacity``, and the margin that small writes may use."""
+        if not self.capacity:
+            return False
+        size, state = self._state_bytes() - ROOM_BYTES_MIN, self._storage.state()
+        for key, new in effect.changes.unsorted.items():
+            old = state.get(key)
+            size += (0 if new is None else len(key) + len(new)) - (0 if old is None else len(key) + len(old))
+        # Once the faults have ended, only a member that stays faulty has a capacity.
+        if size > self._world.options.disk.capacity_bytes and not self._world.healed:
+            raise Violation("room", f"{self._member.name} has applied {size} bytes, which no member can save")
+        return size > self.capacity
+
     def _poll_free_space(self) -> None:
         """Notify the replica if disk space has become available."""
         event = None if self._member.replica is None else self.queue.check_free_space(self._free_space)
         if event is not None:
             self._member.receive(event)
+        if self._member.replica is not None and (event is not None or self.queue.full):
             self._member.when_awake(self._start_checkpoint)
 
     def _defer_write(self) -> None:
@@ -316,19 +350,39 @@ class SimDisk(Generic[MemberT]):
         effect = self.queue.next_checkpoint()
         if effect is None:
             return
-        if not checkpoint_fits(effect, self._free_space):
-            self._call_later(SPACE_CHECK_NS, lambda: self._member.when_awake(self._defer_checkpoint))
+        if not checkpoint_fits(effect, self._free_space) or self._exceeds_capacity(effect):
+            self._call_later(SPACE_CHECK_NS, lambda: self._member.when_awake(partial(self._defer_checkpoint, effect)))
             return
         self._storage.write_checkpoint(effect.changes, effect.snapshot, effect.log_summary)
         self._world.record_event("checkpoint_begun", self._member)
         self._call_later(min(5 * self._draw_latency_ns(), WRITE_LATENCY_MAX_NS), self._finish_checkpoint)
 
-    def _defer_checkpoint(self) -> None:
-        event = self.queue.defer_checkpoint()
+    def _defer_checkpoint(self, effect: Checkpoint) -> None:
+        member, event = self._member, self.queue.defer_checkpoint()
+        self.has_stalled = True
+        if not self._is_retry_scheduled:
+            self._is_retry_scheduled = True
+            self._call_later(self._world.options.election_timeout_ns, lambda: member.when_awake(self._retry_checkpoint))
         if event is not None:
-            self._member.step(event)
-        if not self._filled_by:
-            self._poll_free_space()
+            member.step(event)
+        member.step(CheckpointDeferred(effect.snapshot))
+        self._check_applies_deletes(effect)
+        member.when_awake(self._start_write)  # A snapshot may have been waiting for the attempt to end.
+
+    def _retry_checkpoint(self) -> None:
+        self._is_retry_scheduled = False
+        self._start_checkpoint()
+
+    def _check_applies_deletes(self, deferred: Checkpoint) -> None:
+        """Check that a member whose checkpoint does not fit has not stopped before an entry that needs no space."""
+        replica = self._member.replica
+        waiting = None if replica is None or replica.is_applying else replica._deferred_apply
+        if replica is None or waiting is None or replica._applied.checkpointing != deferred.snapshot:
+            return
+        entry = waiting.entries[0]
+        if not replica.raft.is_restoring and (entry.kind is not COMMAND or replica.raft.state.frees_space(entry.data)):
+            name, index = self._member.name, waiting.first_index
+            raise Violation("room", f"{name} cannot save its state, and does not apply the delete or no-op {index}")
 
     def _finish_checkpoint(self) -> None:
         if self.fail_next_sync:
@@ -340,6 +394,8 @@ class SimDisk(Generic[MemberT]):
             self._free_space = _reserve_only(self._reserve_lost)
         self._world.record_event("checkpoint_done", self._member)
         self._member.receive(self.queue.finish_checkpoint(self._free_space))
+        if self.has_stalled and not self._filled_by:
+            self._poll_free_space()
         self._member.when_awake(self._start_write)
 
 

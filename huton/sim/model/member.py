@@ -276,7 +276,7 @@ class SimMember:
         self.incarnation += 1
         # Request ids restart in each process, although replies to the previous process may still be in flight.
         self._last_id = 0
-        self.replica = make_replica(world, self, recovered)
+        self.replica = make_replica(world, self, recovered, self.disk.free_quota)
         self.replica.comparison.resume_dispute(self.storage.dispute)
         self._clock_record = None
         if self.storage.clock:

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, Generic
 
 from huton._util.pacing import Interrupted
 from huton.core.kv.commands import frees_space
+from huton.core.kv.growth import KeyValueGrowth
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.raft.types import RaftConfig, RecoveredState
 from huton.core.replica import AutopilotConfig, Replica, ReplicaConfig
 from huton.core.statemachine import ApplyContext, StateWriter
+from huton.core.storage.interface import FreeSpace
 from huton.errors import CommandFailed
 from huton.sim.model.interfaces import Environment, MemberT
 from huton.sim.model.pacer import ObservedForecast, SimPacer
 from huton.sim.options import MS
+from huton.sim.run_state import UNLIMITED_BYTES
 from huton.sim.violation import Violation
 
 
@@ -70,7 +74,9 @@ SCAN_INTERVAL_NS: Final = 1_000 * MS
 """The interval between scheduled scans. No other mechanism finds a difference that no write meets."""
 
 
-def make_replica(world: Environment[MemberT], member: MemberT, recovered: RecoveredState) -> Replica:
+def make_replica(
+    world: Environment[MemberT], member: MemberT, recovered: RecoveredState, free_space: Callable[[], FreeSpace]
+) -> Replica:
     """Return the replica for a new process of *member*, which starts from the *recovered* state."""
     options = world.options
     # Each incarnation has its own stream of timeouts, so its draws do not affect the next incarnation.
@@ -135,6 +141,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
         epoch=incarnation,
         frees_space=frees_space,
     )
+    replica.admission.enable(KeyValueGrowth(), free_space, lambda: UNLIMITED_BYTES)
     if machine.pacer is not None:
         replica.apply_in_slices(machine.pacer, partial(ObservedForecast, world.checks.run_state.predictions))
     return replica

@@ -61,6 +61,17 @@ def test_queued_writes_form_one_batch() -> None:
     assert queue.idle
 
 
+def test_later_checkpoint_replaces_a_deferred_one() -> None:
+    queue = DiskQueue()
+    queue.checkpoint(checkpoint(1))
+    queue.next_checkpoint()
+    queue.defer_checkpoint()
+    queue.checkpoint(later := checkpoint(2))
+    assert queue.next_checkpoint() is later
+    assert queue.finish_checkpoint(FREE_SPACE).snapshot == later.snapshot
+    assert queue.next_checkpoint() is None
+
+
 def test_full_disk_and_freed_space_are_each_reported_once() -> None:
     """This holds even if both the log and a checkpoint run out of space."""
     queue = DiskQueue()
@@ -74,16 +85,16 @@ def test_full_disk_and_freed_space_are_each_reported_once() -> None:
         DiskSpaceChanged(has_space=False, reserve_bytes=reserve_bytes),
     )
     assert queue.defer_checkpoint() is None
-    assert queue.check_free_space(NO_FREE_SPACE) == DiskSpaceChanged(has_space=False)
-    assert queue.check_free_space(FREE_SPACE) is None  # The disk is full until the checkpoint fits.
-    assert queue.next_checkpoint() is not None
-    queue.finish_checkpoint(NO_FREE_SPACE)
+    assert queue.check_free_space(NO_FREE_SPACE) is None
 
     little = attrs.evolve(FREE_SPACE, state=FREE_SPACE.reserve // 2)
     assert queue.check_free_space(little) == DiskSpaceChanged(
         has_space=False, reserve_bytes=3 * FREE_SPACE.reserve // 4
     )
     assert queue.check_free_space(little) is None
+    assert not queue.check_free_space(FREE_SPACE).has_space  # The checkpoint must fit first.
+    assert queue.next_checkpoint() is not None
+    queue.finish_checkpoint(FREE_SPACE)
     assert queue.check_free_space(FREE_SPACE) == DiskSpaceChanged(has_space=True)
     assert queue.check_free_space(FREE_SPACE) is None
     assert queue.next_checkpoint() == checkpoint(1)
