@@ -93,12 +93,10 @@ def test_full_disk_and_freed_space_are_each_reported_once() -> None:
     )
     assert queue.check_free_space(little) is None
     assert not queue.check_free_space(FREE_SPACE).has_space  # The checkpoint must fit first.
-    assert queue.next_checkpoint() is not None
-    queue.finish_checkpoint(FREE_SPACE)
-    assert queue.check_free_space(FREE_SPACE) == DiskSpaceChanged(has_space=True)
-    assert queue.check_free_space(FREE_SPACE) is None
     assert queue.next_checkpoint() == checkpoint(1)
     assert queue.finish_checkpoint(FREE_SPACE).snapshot == snapshot(1)
+    assert queue.check_free_space(FREE_SPACE) == DiskSpaceChanged(has_space=True)
+    assert queue.check_free_space(FREE_SPACE) is None
 
 
 def test_commands_may_use_most_of_the_reserve_and_other_writes_all() -> None:

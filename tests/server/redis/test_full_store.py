@@ -46,22 +46,22 @@ def eventually(write):
     return wait_until(lambda: [write()], ignoring=redis.RedisError)[0]
 
 
-def test_script_is_refused_after_another_has_exceeded_the_quota(tmp_path):
+def test_script_is_refused_after_another_has_used_the_quota(tmp_path):
     """The second script follows at once, so the first one's data may not be in a checkpoint yet."""
-    script = "for i = 1, 30 do redis.call('setrange', ARGV[1] .. i, 1000000, 'x') end"
+    script = "for i = 1, 3 do redis.call('setrange', ARGV[1] .. i, 1000000, 'x') end"
     with open_client(tmp_path, broker=False) as client:
         client.eval(script, 0, "a")
         with pytest.raises(redis.RedisError, match="nothing was written"):
             client.eval(script, 0, "b")
 
-        assert client.dbsize() == 30
+        assert client.dbsize() == 3
         eventually(client.flushall)
         eventually(lambda: client.set("k", "v"))
 
 
 def test_idle_node_reports_that_a_checkpoint_has_filled_it(tmp_path, caplog):
     with open_client(tmp_path, broker=False) as client:
-        client.eval("for i = 1, 5 do redis.call('setrange', i, 1000000, 'x') end", 0)
+        client.eval("for i = 1, 4 do redis.call('setrange', i, 980000, 'x') end", 0)
 
         wait_until(lambda: "no disk space for more data" in caplog.text)
         with pytest.raises(redis.RedisError, match="nothing was written"):
