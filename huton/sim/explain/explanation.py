@@ -88,6 +88,7 @@ GUARANTEES: Final[Mapping[str, str]] = {
     "program-reads": "A remote client reads its own writes, and never reads older data than it has already seen.",
     "messages": "A subscriber gets each message once and in order, or is told that some are missing.",
     "scripts": "A script takes effect once. It keeps its writes after a Lua error, and loses them at a limit.",
+    "room": "Members apply only what the largest disk can save, and one that cannot save its state still deletes.",
     "replies": "Each reply to a Redis client belongs to the corresponding command.",
     "replies-kept": (
         "The server stops reading from a client that does not read its replies, so that buffers stay bounded."
