@@ -61,6 +61,17 @@ def test_queued_writes_form_one_batch() -> None:
     assert queue.idle
 
 
+def test_later_checkpoint_replaces_a_deferred_one() -> None:
+    queue = DiskQueue()
+    queue.checkpoint(checkpoint(1))
+    queue.next_checkpoint()
+    queue.defer_checkpoint()
+    queue.checkpoint(later := checkpoint(2))
+    assert queue.next_checkpoint() is later
+    assert queue.finish_checkpoint(FREE_SPACE).snapshot == later.snapshot
+    assert queue.next_checkpoint() is None
+
+
 def test_full_disk_and_freed_space_are_each_reported_once() -> None:
     """This holds even if both the log and a checkpoint run out of space."""
     queue = DiskQueue()
@@ -81,10 +92,11 @@ def test_full_disk_and_freed_space_are_each_reported_once() -> None:
         has_space=False, reserve_bytes=3 * FREE_SPACE.reserve // 4
     )
     assert queue.check_free_space(little) is None
-    assert queue.check_free_space(FREE_SPACE) == DiskSpaceChanged(has_space=True)
-    assert queue.check_free_space(FREE_SPACE) is None
+    assert not queue.check_free_space(FREE_SPACE).has_space  # The checkpoint must fit first.
     assert queue.next_checkpoint() == checkpoint(1)
     assert queue.finish_checkpoint(FREE_SPACE).snapshot == snapshot(1)
+    assert queue.check_free_space(FREE_SPACE) == DiskSpaceChanged(has_space=True)
+    assert queue.check_free_space(FREE_SPACE) is None
 
 
 def test_commands_may_use_most_of_the_reserve_and_other_writes_all() -> None:
