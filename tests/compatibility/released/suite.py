@@ -23,6 +23,8 @@ SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 
 RENAMED = {
     "from huton.core.kv.queries import COLLECTIONS_RPC_VERSION": "pass",  # Only an excluded test uses it.
+    "from huton._util.system.observed_loop import ObservedLoop": "pass",
+    "ObservedLoop, _Loop": "_Loop",
 }
 """The private names that the last release's tests use, and their current names."""
 
