@@ -156,7 +156,7 @@ SAFEGUARDS = {
     "durable writes": "runtime/backups/test_fence.py::test_a_write_is_invisible_until_the_storage_has_it",
     "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes",
     "resumption": "runtime/backups/test_fence.py::test_an_instance_resumes_after_jobs_that_only_read[a-s3]",
-    "overlapping instances": "guarantees/fencing/test_histories.py::test_every_acknowledged_write",
+    "overlapping instances": "guarantees/fencing/test_histories.py::test_every_acknowledged_write_is_restorable_at_every_instant[0]",
     "no restore over writes": (
         "guarantees/restore_on_start/test_lifecycle.py::test_directory_that_took_a_write_is_never"
     ),
