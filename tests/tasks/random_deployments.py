@@ -250,8 +250,10 @@ def play(random, world):
                 world.log.append(f"send {(event := events.pop(random.randrange(len(events))))}")
                 run.send(event, "sent")
         verdict = world.predict(tasks, run)
-        # A block that has expired ends at an added step, so the replay skips the timeouts after that step.
-        expected = ("same", "unused records") if counts["unused records", False] else ("same",)
+        # A block that has expired ends at an added step, so the replay skips the waits after that step. If no
+        # worker had seen the expiry yet, the dry run has reported only the new step.
+        has_added_step = counts["unused records", False] or counts["new step", False]
+        expected = ("same", "unused records") if has_added_step else ("same",)
         assert verdict in expected if is_pristine else verdict != "broken"
         world.log.append(edit := random.choice(EDITS))
         deployed = world.deploy(edited := author.edit(program, edit))[0]
