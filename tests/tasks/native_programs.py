@@ -291,7 +291,9 @@ class Program:
     def verdict(self, info):
         """Return one of ``VERDICTS`` if the run has kept the promises, and otherwise what it did."""
         is_stopped = has_stopped(info)
-        if any(len(each) > 1 for each in self.paths.values()) and (self.is_strict or not info.warnings):
+        # A replay that is refused before its first new step saves nothing, so its episodes have no consequence.
+        paths = [each for name, each in self.paths.items() if not (self.has_native_call and "episode" in name)]
+        if any(len(each) > 1 for each in paths) and (self.is_strict or not info.warnings):
             return f"took two paths: {dict(self.paths)}"
         if max(self.returns.values(), default=0) > 1:
             return f"repeated a step: {self.returns}"
