@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -18,33 +18,31 @@ from inspect import (
 from itertools import count
 from math import isfinite
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
 
 from huton import aio, sync
 from huton._api.bucket import Bucket
-from huton._api.codecs import Codec, CodecName, make_coder
+from huton._api.codecs import Codec, CodecName
 from huton._api.coded_bucket import CodedBucket
+from huton._api.node import Node
 from huton._api.open import open_node
-from huton._api.queues.arguments import Backoff, QueueOptions
+from huton._api.queues.arguments import Backoff
 from huton._api.queues.queue import Queue
-from huton._runtime.backend.interface import NodeBackend
-from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
 from huton._util.system.annotations import signature_of
 from huton.config import Config
-from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
 from huton.testing.call_recorder import calling_lines, record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, ProgramWait, SyncPrograms
-from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
+from huton.testing.own_node import AsyncNodeMethods, NodeOwner, SyncNodeMethods, open_own_node
+from huton.testing.runtime.cooperative_thread import DriverThread
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
-from huton.testing.simulated_bridge import running_invariant
-from huton.testing.simulated_node import LeaderReplica
+from huton.testing.simulated_bridge import SimulatedLoop, running_invariant
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram, is_clean_exit
 from huton.testing.socket_calls import SocketCalls
 from huton.testing.web.start import start_app
@@ -62,13 +60,14 @@ Ts = TypeVarTuple("Ts")
 FAULT_DURATION_DEFAULT_S: Final = 3600.0
 
 
-class BaseCluster(ABC, Generic[H]):
+class BaseCluster(NodeOwner, Generic[H]):
     """The methods shared by ``Cluster`` and ``SyncCluster``. Members are named n1, n2 and so on."""
 
     def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
         self._simulation = simulation
         self._process = process
         self._loop_kind = loop
+        self._inner_node: Node | None = None
         simulation.sockets.new_observer = partial(SocketCalls, simulation)
         simulation.hidden_errors.calling_lines = calling_lines
 
@@ -87,6 +86,20 @@ class BaseCluster(ABC, Generic[H]):
         """The name of the current leader, or None if there is none."""
         leader = self._simulation.world.leader()
         return None if leader is None else leader.name
+
+    def _node_in_background(self) -> tuple[Node, SimulatedLoop]:
+        """Return the test's node for asyncio or threads, and its loop. The first call waits for that loop."""
+        loop = self._process.loop()
+
+        def open_once() -> Node:
+            self._inner_node = self._inner_node or open_own_node(self._simulation, loop.thread)
+            return self._inner_node
+
+        return self._inner_node or loop.run_sync(open_once), loop
+
+    def _add_check(self, check: Callable[[], None]) -> None:
+        self._node()  # The check may make local reads, but cannot wait for the node to open.
+        self._simulation.checks.append(check)
 
     # ------------------------------------------------------------------ programs
 
@@ -249,7 +262,7 @@ class BaseCluster(ABC, Generic[H]):
             if evaluate() is False:
                 raise TestFailed(f"{name} is False at {self.now:.3f}s")
 
-        self._simulation.checks.append(check_invariant)
+        self._add_check(check_invariant)
 
     def sometimes(self, name: str, condition: object) -> None:
         """Require that *condition* holds at least once in the search, to show that the test reaches a situation.
@@ -277,7 +290,7 @@ class BaseCluster(ABC, Generic[H]):
             conditions[name] = conditions[name] or bool(evaluate())
 
         if callable(condition):
-            self._simulation.checks.append(observe)
+            self._add_check(observe)
         else:
             observe()
 
@@ -343,8 +356,24 @@ class BaseCluster(ABC, Generic[H]):
 
 
 @public("huton.testing")
-class Cluster(BaseCluster[Programs]):
-    """A simulated cluster for async tests, provided by ``simulate``."""
+class Cluster(BaseCluster[Programs], AsyncNodeMethods):
+    """A simulated cluster for async tests, provided by ``simulate``.
+
+    The test can also use it like a ``huton.Node`` or, on asyncio, a ``huton.aio.Node``. Besides ``bucket`` and
+    ``queue``, it has ``transact``, ``transaction``, ``view``, ``view_local``, ``buckets``, ``queues``, ``lock``,
+    ``semaphore``, ``lead``, ``rate_limit``, ``publish``, ``subscribe``, ``backup``, ``members`` and ``wait_ready``. It
+    lacks only the methods that describe one member, or administer the cluster.
+
+    These calls go to the current leader, and are retried until they get a reply. Watches and subscriptions move to
+    another member if they must. An outage can still outlast the TTL of a lock or a job that the test holds.
+    """
+
+    def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
+        super().__init__(simulation, process, loop)
+        self._trio_node = open_own_node(simulation, process.main) if loop == "trio" else None
+
+    def _node(self) -> Node | aio.Node:
+        return self._trio_node or aio.Node(*self._node_in_background())
 
     @overload
     def bucket(self, name: str | bytes) -> Bucket | aio.Bucket: ...
@@ -369,18 +398,10 @@ class Cluster(BaseCluster[Programs]):
     ) -> Bucket | aio.Bucket | CodedBucket[Any, Any] | aio.CodedBucket[Any, Any]:
         """Return a bucket for the test's own use, for example to set up data or to check the results.
 
-        The bucket sends its requests to the current leader, and retries them until it gets a reply. In an asyncio test,
-        the result is a ``huton.aio.Bucket``, which has the same methods as ``huton.Bucket``. The arguments are those of
-        ``Node.bucket``.
+        The arguments are those of ``Node.bucket``.
         """
-        process, checked = self._process, check_bucket_name(name)
-        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
-        if self._loop_kind == "trio":
-            bucket = _make_test_bucket(process, process.main, checked)
-            return bucket if coder is None else CodedBucket(bucket, coder)
-        loop = process.loop()
-        aio_bucket = aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
-        return aio_bucket if coder is None else aio.CodedBucket(aio_bucket, coder)
+        bucket: Callable[..., Bucket | aio.Bucket] = self._node().bucket
+        return bucket(name, codec=codec, type=type, key_type=key_type)
 
     def queue(
         self,
@@ -392,15 +413,9 @@ class Cluster(BaseCluster[Programs]):
         tries: int = 5,
         backoff: Backoff = (1.0, 600.0),
     ) -> Queue[Any] | aio.Queue[Any]:
-        """Return a queue for the test's own use, like ``bucket``. The arguments are those of ``Node.queue``.
-
-        The test can put, count and inspect jobs. Only programs can take them.
-        """
-        process, options = self._process, QueueOptions.parse(name, codec, type, lease, tries, backoff)
-        if self._loop_kind == "trio":
-            return _make_test_queue(process, process.main, options)
-        loop = process.loop()
-        return aio.Queue(_make_test_queue(process, loop.thread, options), loop)
+        """Return a queue for the test's own use. The arguments are those of ``Node.queue``."""
+        queue: Callable[..., Queue[Any] | aio.Queue[Any]] = self._node().queue
+        return queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff)
 
     def serve(
         self,
@@ -460,8 +475,14 @@ class Cluster(BaseCluster[Programs]):
 
 
 @public("huton.testing")
-class SyncCluster(BaseCluster[SyncPrograms]):
-    """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
+class SyncCluster(BaseCluster[SyncPrograms], SyncNodeMethods):
+    """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``.
+
+    The test can also use it like a ``huton.sync.Node``; see ``Cluster``.
+    """
+
+    def _node(self) -> sync.Node:
+        return sync.Node(*self._node_in_background())
 
     @overload
     def bucket(self, name: str | bytes) -> sync.Bucket: ...
@@ -485,10 +506,8 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         key_type: type[Any] | None = None,
     ) -> sync.Bucket | sync.CodedBucket[Any, Any]:
         """Like ``Cluster.bucket``, but return a bucket of ``huton.sync``."""
-        loop = self._process.loop()
-        bucket = sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
-        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
-        return bucket if coder is None else sync.CodedBucket(bucket, coder)
+        bucket: Callable[..., sync.Bucket] = self._node().bucket
+        return bucket(name, codec=codec, type=type, key_type=key_type)
 
     def queue(
         self,
@@ -501,8 +520,8 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         backoff: Backoff = (1.0, 600.0),
     ) -> sync.Queue[Any]:
         """Like ``Cluster.queue``, but return a ``huton.sync.Queue``."""
-        loop, options = self._process.loop(), QueueOptions.parse(name, codec, type, lease, tries, backoff)
-        return sync.Queue(_make_test_queue(self._process, loop.thread, options), loop)
+        queue: Callable[..., sync.Queue[Any]] = self._node().queue
+        return queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff)
 
     def serve(
         self,
@@ -525,27 +544,6 @@ class SyncCluster(BaseCluster[SyncPrograms]):
 
     def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> SyncPrograms:
         return SyncPrograms(self._simulation, programs, results, self._process.main)
-
-
-class _TestBackend(ReplicaBackend):
-    """The backend of the buckets and queues that the test itself uses."""
-
-    def __init__(self, process: UserProcess, thread: Any) -> None:
-        simulation = process.simulation
-        super().__init__(LeaderReplica(tuple(simulation.world.members.values()), thread, simulation.requests))
-
-    @property
-    def guard(self) -> NoReturn:
-        """Refuse to take jobs. Of a queue's methods, only those need more than a ``Backend``, starting with this."""
-        raise NotSimulated("the test itself cannot take jobs: use cluster.start to run a worker")
-
-
-def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
-    return Bucket(_TestBackend(process, thread), name)
-
-
-def _make_test_queue(process: UserProcess, thread: Any, options: QueueOptions) -> Queue[Any]:
-    return Queue(cast("NodeBackend", _TestBackend(process, thread)), options)
 
 
 def _name_of(function: object) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 import attrs
 import trio
@@ -19,22 +19,16 @@ from huton._util.text import quote_bytes
 from huton.config import Config
 from huton.core.kv.commands import Acquire
 from huton.core.raft.types import Member, NodeId
-from huton.core.replica import ClientWrite, CommandSource, Overtaken, Replica, WriteSource
+from huton.core.replica import CommandSource, Overtaken, Replica
 from huton.core.replica.change_history import ChangeHistory
-from huton.core.replica.sessions.client import ClientSession, decode_session_id
-from huton.core.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.core.replica.watchers import Watcher, Watchers
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import LiveState
-from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
 from huton.sim.model.member import SimMember
 from huton.testing.calls import current_call
 from huton.testing.requests import SimulatedRequests
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
-
-RETRY_DELAY_S: Final = 0.1
-"""Virtual seconds before retrying a request that the test function made itself, outside any simulated program."""
 
 UNSUPPORTED_MESSAGE: Final = "a simulated node has no metrics, reports or membership changes: use a real node for them"
 
@@ -92,7 +86,7 @@ class SimulatedLocalNode:
         cluster_info = member.storage.cluster_info
         self.cluster_id: Final = None if cluster_info is None else cluster_info.cluster_id
         self.version_hold: Final = None
-        self.peers: Final = _SimulatedPeers(member)
+        self.peers: Final = SimulatedPeers(member)
         self._read_snapshots = ReadSnapshots(self.env.clock, round(config.view_age_max * 1e9), self.guard)
         self._nursery: trio.Nursery | None = None
 
@@ -160,7 +154,9 @@ class SimulatedLocalNode:
 
 
 @attrs.frozen
-class _SimulatedPeers:
+class SimulatedPeers:
+    """The other members, as *member* sees them."""
+
     member: SimMember
 
     def address(self, node: NodeId) -> str:
@@ -172,7 +168,20 @@ class _SimulatedPeers:
         return other.replica is not None and world.network.is_connected(self.member.name, other.name)
 
 
-class SimulatedBackend(InProcessBackend):
+class BaseSimulatedBackend(InProcessBackend):
+    """Refuses the calls that only a real node supports."""
+
+    async def metrics(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+    async def report(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+    async def membership(self) -> NoReturn:
+        raise NotSimulated(UNSUPPORTED_MESSAGE)
+
+
+class SimulatedBackend(BaseSimulatedBackend):
     """The backend (see ``huton._runtime.backend.interface``) of a simulated node."""
 
     def __init__(self, local_node: SimulatedLocalNode) -> None:
@@ -202,15 +211,6 @@ class SimulatedBackend(InProcessBackend):
 
         lease = super().new_lease(command, record_loss)
         return lease
-
-    async def metrics(self) -> NoReturn:
-        raise NotSimulated(UNSUPPORTED_MESSAGE)
-
-    async def report(self) -> NoReturn:
-        raise NotSimulated(UNSUPPORTED_MESSAGE)
-
-    async def membership(self) -> NoReturn:
-        raise NotSimulated(UNSUPPORTED_MESSAGE)
 
 
 class _MemberReplica:
@@ -256,132 +256,16 @@ class _MemberReplica:
 
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
         await trio.lowlevel.checkpoint()
-        woken, thread = trio.Event(), self._local_node.thread
-        # The member wakes the watcher from outside this event loop, so pass the call to the loop's thread.
-        watcher.wait(lambda: thread.send(woken.set))
-        try:
-            await woken.wait()
-        finally:
-            watcher.cancel_wait()
+        await wait_for_watcher(watcher, self._local_node.thread)
         self._local_node._check_open()
 
 
-class LeaderReplica:
-    """Serves the buckets that a test gets from ``cluster.bucket``, by sending their requests to the current leader.
-
-    It implements ``LocalReplica``, and retries each request until there is a reply.
-
-    Args:
-        members: all members of the cluster.
-        thread: the thread whose event loop waits for the replies.
-    """
-
-    value_bytes_max: Final[int] = attrs.fields(Config).max_value_bytes.default or 0
-
-    def __init__(self, members: tuple[SimMember, ...], thread: CooperativeThread, requests: SimulatedRequests) -> None:
-        self._members = members
-        self._thread = thread
-        self._requests = requests
-
-    def _most_recent_replica(self) -> Replica:
-        """Return the replica with the highest revision, which has applied every acknowledged write."""
-        replicas = [member.replica for member in self._members if member.replica is not None]
-        if not replicas:
-            raise NoLeader("no member is running")
-        return max(replicas, key=lambda replica: replica.revision)
-
-    @property
-    def data_version(self) -> int:
-        if not any(member.replica for member in self._members):
-            return self._members[0].world.options.data_version  # The request then waits for a restart.
-        return self._most_recent_replica().revisions.version
-
-    @property
-    def cluster_time(self) -> int:
-        return self._most_recent_replica().cluster_time
-
-    @property
-    def revision(self) -> int:
-        return self._most_recent_replica().revision
-
-    @property
-    def change_history(self) -> ChangeHistory:
-        return self._most_recent_replica().history
-
-    def state(self) -> StateReader:
-        return self._most_recent_replica().state
-
-    single_key_reader = state
-
-    async def checkpoint(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-    async def wait_for_cluster(self) -> None:
-        """Return immediately: the simulated cluster is already bootstrapped."""
-
-    async def request_version(self, version: int) -> None:
-        """Do nothing: a simulated cluster has the newest data version."""
-
-    async def submit(self, command: CommandSource) -> bytes:
-        """Apply *command* exactly once. Retries reuse its session and sequence number, even at a new leader."""
-        data = command() if callable(command) else command
-        while True:
-            session = await self._acquire_session()
-            sequence = session.acked_below = session.start_write()
-            try:
-                result = await self._write(ClientWrite(session, sequence, data))
-            except Overtaken:
-                await trio.sleep(RETRY_DELAY_S)
-                continue
-            self._requests.idle_sessions.append(session)
-            return result
-
-    async def _acquire_session(self) -> ClientSession:
-        """Return a client session that no other write is using.
-
-        Concurrent writes must not share a session: if the later write arrived first, the cluster would reject the
-        earlier write.
-        """
-        now, idle_ns = self._thread.now, self._members[0].world.options.session_idle_ns
-        while self._requests.idle_sessions:
-            session = self._requests.idle_sessions.pop()
-            if not session.may_have_expired(now, idle_ns):
-                session.used_at = now
-                return session
-        while True:
-            try:
-                return ClientSession(decode_session_id(await self._write(OPEN_CLIENT_SESSION)), now, remote=True)
-            except (Overtaken, SessionExpired):
-                await trio.sleep(RETRY_DELAY_S)
-
-    async def _write(self, proposal: WriteSource) -> bytes:
-        return await self._request_from_leader(
-            lambda leader, task: self._requests.write(leader, proposal, self._thread, task)
-        )
-
-    async def confirm_read(self) -> None:
-        await self._request_from_leader(lambda leader, task: self._requests.read(leader, self._thread, task))
-
-    async def _request_from_leader(self, send: Callable[[SimMember, TaskWaiter], None]) -> bytes:
-        """Send a request to the current leader and return its reply. Retry until there is one."""
-        while True:
-            leader = self._members[0].world.leader()
-            if leader is not None:
-                task = TaskWaiter()
-                send(leader, task)
-                try:
-                    return await task.wait()
-                except (Overtaken, SessionExpired):
-                    raise  # A retry with the same sequence number would get the same error.
-                except (NoLeader, Overloaded, StorageFull, OutcomeUnknown):
-                    pass
-            if self._thread.terminating:
-                raise Closed("the simulation has ended")
-            await trio.sleep(RETRY_DELAY_S)
-
-    @property
-    def watchers(self) -> Any:
-        raise NotSimulated("the test itself cannot watch: use cluster.start to watch from a program")
-
-    async def wait_for_wakeup(self, watcher: Watcher) -> None:
-        """Do nothing: the buckets that a test gets from ``cluster.bucket`` do not support watches."""
+async def wait_for_watcher(watcher: Watcher, thread: CooperativeThread) -> None:
+    """Wait in the event loop of *thread* until *watcher* is woken."""
+    woken = trio.Event()
+    # The member wakes the watcher from outside this event loop, so pass the call to the loop's thread.
+    watcher.wait(lambda: thread.send(woken.set))
+    try:
+        await woken.wait()
+    finally:
+        watcher.cancel_wait()
