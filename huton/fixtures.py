@@ -139,16 +139,12 @@ def _use_tasks(fixture: object) -> AbstractContextManager[None]:
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
     """Print how the faults affected each simulated test that passed."""
-    summaries = [
-        (report.nodeid, summary)
+    lines = [
+        f"{report.nodeid}: {summary}"
         for report in terminalreporter.stats.get("passed", ())
         for name, summary in getattr(report, "user_properties", ())
         if name == SUMMARY_PROPERTY
     ]
-    lines = [f"{test}: {summary}" for test, summary in summaries if summary]
-    if count := len(summaries) - len(lines):
-        tests = "1 test" if count == 1 else f"{count} tests"
-        lines.append(f'{tests} ran without random faults; to inject them, use simulate(faults="all")')
     if lines:
         terminalreporter.section("huton simulations")
         for line in lines:

@@ -23,7 +23,4 @@ after_test: Final[list[Callable[[BaseException | None], None]]] = []
 """The functions to call with the error of each test, or None, before its teardown. They can raise to fail the test."""
 
 SUMMARY_PROPERTY: Final = "huton_simulation"
-"""The name of the pytest user property that holds the statistics of a test's simulated runs.
-
-The value is "" if the test asked for no random faults.
-"""
+"""The name of the pytest user property that holds the statistics of a test's runs with random faults."""

@@ -1,8 +1,9 @@
 """Faults that start at a program's call, so that they also hit programs that run for only a few milliseconds.
 
 A search first runs the test without faults to find its *call sites*, the places in the user's code that call huton.
-Consecutive seeds then go through all pairs of a call site and a scenario, in a shuffled order. Some runs get further
-faults at random calls, which also reach the code that runs only after an error.
+Consecutive seeds then go through all pairs of a call site and a scenario, in a shuffled order. After the first pass,
+they aim each remaining kind of fault at each site once. Some runs get further faults at random calls, which also reach
+the code that runs only after an error.
 
 The *late* sites, which a run reaches after the window for random faults, have their own sequence of pairs. A test that
 cannot be run in advance, such as a state machine, gets faults that name a site by the order in which it is reached.
@@ -160,7 +161,7 @@ EXTRA_SCENARIOS: Final = (
     Scenario("before", ("stall_disk", "fill_disk"), MEDIUM_MS + LONG_MS),
     Scenario("before", ("ring", "break_links", "flaky", "slow_disk", "sync_error"), SHORT_MS + LONG_MS),
 )
-"""Scenarios that seldom expose a bug that ``SCENARIOS`` misses. They start only at random calls."""
+"""Scenarios that seldom expose a bug that ``SCENARIOS`` misses. They start at random calls."""
 
 SINGLE_FAULT_PROBABILITY: Final = 0.75
 """The share of the runs in the first pass that get no second fault, which could mask the first one."""
@@ -210,6 +211,12 @@ def generate_aimed_faults(
     return faults
 
 
+def count_aimed_seeds(kinds: Sequence[str], sites: Sequence[CallSite]) -> int:
+    """Return how many seeds, from 1 on, aim each scenario and each of *kinds* at each of *sites*."""
+    groups = [[site for site in sites if site.is_late == is_late] for is_late in (False, True)]
+    return max(len(_pairs(kinds, group)) + len(_remaining_pairs(kinds, group)) for group in groups)
+
+
 def generate_ordinal_faults(seed: int, kinds: Sequence[str], *, over_tcp: bool = False) -> list[AimedFault]:
     """Return a fault for a test whose call sites are unknown, or none if no scenario has one of *kinds*.
 
@@ -228,21 +235,44 @@ def generate_ordinal_faults(seed: int, kinds: Sequence[str], *, over_tcp: bool =
     return [fault]
 
 
+def _scenarios_at(site: CallSite, kinds: Sequence[str]) -> list[Scenario]:
+    table = TCP_SCENARIOS if site.is_tcp else SCENARIOS
+    return [each for each in table if {*each.kinds} & {*kinds} and (site.writes or not each.needs_write)]
+
+
+def _pairs(kinds: Sequence[str], sites: Sequence[CallSite]) -> list[tuple[Scenario, CallSite]]:
+    """Return the pairs of one pass."""
+    scenarios = {site: _scenarios_at(site, kinds) for site in sites}
+    return [
+        (scenario, site)
+        for table in (SCENARIOS, TCP_SCENARIOS)
+        for scenario in table
+        for site in sites
+        if site.is_tcp == (table is TCP_SCENARIOS) and scenario in scenarios[site]
+    ]
+
+
+def _remaining_pairs(kinds: Sequence[str], sites: Sequence[CallSite]) -> list[tuple[Scenario, CallSite]]:
+    """Return a pair for each kind that a pass may fail to aim at a site. Only a TCP request can be served slowly."""
+    certain = {site: [{*each.kinds} & {*kinds} for each in _scenarios_at(site, kinds)] for site in sites}
+    return [
+        (Scenario("before", (kind,), MEDIUM_MS + LONG_MS), site)
+        for kind in kinds
+        for site in sites
+        if kind != SLOW_SERVICE and {kind} not in certain[site]
+    ]
+
+
 def _generate_for_sites(
     seed: int, kinds: Sequence[str], sites: Sequence[CallSite], others: Sequence[Fault]
 ) -> list[Fault]:
     rng = KeyedRandom(seed)
     faults: list[Fault] = []
-    pairs = [
-        (scenario, site)
-        for table in (SCENARIOS, TCP_SCENARIOS)
-        for scenario in table
-        for site in sites
-        if site.is_tcp == (table is TCP_SCENARIOS)
-        and {*scenario.kinds} & {*kinds}
-        and (site.writes or not scenario.needs_write)
-    ]
-    if pairs:
+    pairs, remaining = _pairs(kinds, sites), _remaining_pairs(kinds, sites)
+    if 0 < seed - len(pairs) <= len(remaining):
+        scenario, site = remaining[seed - len(pairs) - 1]
+        faults.append(attrs.evolve(_generate_fault(rng, 0, scenario, kinds), site=site.key, visit=1))
+    elif pairs:
         pass_number, position = divmod(seed - 1, len(pairs))
         scenario, site = KeyedRandom(pass_number).shuffled(pairs, "pairs")[position]
         # The first pass prefers a site's first call, because more of the test runs after it.

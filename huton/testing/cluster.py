@@ -42,7 +42,7 @@ from huton.testing.own_node import AsyncNodeMethods, NodeOwner, SyncNodeMethods,
 from huton.testing.runtime.cooperative_thread import DriverThread
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
-from huton.testing.simulated_bridge import SimulatedLoop, running_invariant
+from huton.testing.simulated_bridge import running_invariant
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram, is_clean_exit
 from huton.testing.socket_calls import SocketCalls
 from huton.testing.web.start import start_app
@@ -87,7 +87,7 @@ class BaseCluster(NodeOwner, Generic[H]):
         leader = self._simulation.world.leader()
         return None if leader is None else leader.name
 
-    def _node_in_background(self) -> tuple[Node, SimulatedLoop]:
+    def _node_in_background(self) -> tuple[Node, Any]:  # Any: as in ``SimulationHook.loop``
         """Return the test's node for asyncio or threads, and its loop. The first call waits for that loop."""
         loop = self._process.loop()
 
@@ -303,6 +303,7 @@ class BaseCluster(NodeOwner, Generic[H]):
             where: the members to kill.
             back_after: seconds until they restart. If None, they stay down until ``restart`` or ``heal``.
         """
+        self._simulation.event_log.has_own_faults = True
         for member in self._members(where):
             member.crash(surviving_fraction=1.0)
             member.lost_reason = "" if back_after is not None else "killed by the test"
@@ -321,7 +322,7 @@ class BaseCluster(NodeOwner, Generic[H]):
     def pause(self, where: MemberSelector, seconds: Seconds) -> None:
         """Pause members and their programs for *seconds*."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("pause", to_seconds(seconds), node=member.name)
+            self._inject("pause", seconds, node=member.name)
 
     def partition(self, *groups: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Block all messages between the *groups* of members for *seconds*, or until ``heal``.
@@ -332,18 +333,25 @@ class BaseCluster(NodeOwner, Generic[H]):
         named = [list(self._select(group, tuple(self._simulation.network.addresses))) for group in groups]
         if len(named) == 1:
             named.append([name for name in self.names if name not in named[0]])
-        self._simulation.fault_plan.inject_fault("partition", to_seconds(seconds), groups=named)
+        self._inject("partition", seconds, groups=named)
 
     def fill_disk(self, where: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Make the members' disks full for *seconds*, or until ``heal``."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("fill_disk", to_seconds(seconds), node=member.name)
+            self._inject("fill_disk", seconds, node=member.name)
+
+    def _inject(
+        self, kind: str, seconds: Seconds, *, node: str | None = None, groups: Iterable[Sequence[str]] = ()
+    ) -> None:
+        self._simulation.event_log.has_own_faults = True
+        self._simulation.fault_plan.inject_fault(kind, to_seconds(seconds), node=node, groups=groups)
 
     def step_clock(self, where: MemberSelector, seconds: Seconds) -> None:
         """Set the members' wall clocks forward by *seconds*, or back if that is negative, until ``heal``."""
         step = to_seconds(seconds)
         if not isinstance(cast("object", step), int | float) or not isfinite(step):
             raise InvalidRequest(f"expected a finite number of seconds, got {seconds!r}")
+        self._simulation.event_log.has_own_faults = True
         for member in self._members(where):
             self._simulation.fault_plan.step_clock(member.name, step)
 
@@ -627,8 +635,8 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Se
     """Simulate a cluster inside a ``with`` block.
 
     The simulation advances only during calls to the ``SyncCluster`` and its buckets. Programs see virtual time; the
-    code in the block sees real time. The arguments are the same as for ``simulate``, but all faults begin at random
-    calls or times, within *lasting* seconds.
+    code in the block sees real time. The arguments are the same as for ``simulate``. But the block is a single run, so
+    it has no random faults by default, and those in *faults* begin at random calls or times, within *lasting* seconds.
     """
     lasting = to_seconds(lasting)
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import Callable, Iterable, Sequence
-from functools import wraps
+from functools import partial, wraps
 from math import inf
 from pathlib import Path
 from traceback import walk_tb
@@ -16,7 +16,7 @@ from huton._util.durations import Seconds, to_seconds
 from huton._util.system.annotations import signature_of
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
-from huton.testing.search.example_seeds import SEEDS_DEFAULT, seeds_of_example
+from huton.testing.search.example_seeds import choose_seeds, drawn_arguments
 from huton.testing.search.failure_report import explain_failure
 from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
@@ -50,7 +50,7 @@ def simulate(test: Callable[..., Any], /) -> Callable[..., None]: ...
 def simulate(
     *,
     seeds: int | Iterable[int] | None = None,
-    faults: str = "",
+    faults: str | None = None,
     lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
@@ -64,7 +64,7 @@ def simulate(
     /,
     *,
     seeds: int | Iterable[int] | None = None,
-    faults: str = "",
+    faults: str | None = None,
     lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
@@ -77,9 +77,9 @@ def simulate(
     ``cluster.start``. Faults begin when the first program starts. When the test function returns, any remaining
     programs are terminated.
 
-    With *faults*, the test first runs once without faults, to find the lines that call huton. The other runs aim faults
-    at those lines. With all kinds of fault, one pass takes 11 seeds for each line that writes, and 5 for each line that
-    reads. Some runs get further faults at random calls or times, which also reach error handlers.
+    The test first runs once without faults, to find the lines that call huton. The other runs aim faults at those
+    lines. With all kinds of fault, that takes 22 seeds for each line that writes, and 16 for each line that reads. Some
+    runs get further faults at random calls or times, which also reach error handlers.
 
     If only the run without faults fails, the test passes with a ``FailedAssertionWarning``, because it may expect a
     fault. But if a repetition of that run passes, the test fails: state that survives a run has hidden the failure.
@@ -108,12 +108,13 @@ def simulate(
 
     Args:
         test: the test, if ``@simulate`` is used without parentheses.
-        seeds: the number of seeds, or the seeds themselves; 100 by default. Under ``@given``, each example gets this
-            number of seeds. An integer argument named ``seed`` selects them, and the default is then 3. Without one,
-            they depend on the example's numbers, strings and bytes, also inside built-in containers. A list or range
-            gives every example the same seeds.
-        faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
-            selects every kind except "clock_skew" and "slow_service".
+        seeds: the number of seeds, or the seeds themselves. By default, there are enough to aim each kind of fault at
+            each line, and at least 100. Under ``@given``, each example gets this number of seeds. An integer argument
+            named ``seed`` selects them, and the default is then 3. Without one, they depend on the example's numbers,
+            strings and bytes, also inside built-in containers. A list or range gives every example the same seeds.
+        faults: the kinds of fault to inject, separated by spaces or commas; see ``huton.testing.FAULTS``. With "",
+            there are none. By default, the test gets all kinds, unless it injects faults itself, as with
+            ``cluster.kill``. With "all", it gets them even then.
         lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
             at lines throughout the run, and those at random times begin in the first 10 seconds.
         nodes: the number of members in the cluster.
@@ -125,16 +126,16 @@ def simulate(
     Raises:
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
-    chosen = _check_seeds(SEEDS_DEFAULT if seeds is None else seeds)
+    count, listed = _check_seeds(seeds)
     lasting, limit = None if lasting is None else to_seconds(lasting), to_seconds(limit)
-    _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
+    _check("faults", faults, isinstance(faults, str | None), 'a string such as "crash partition"')
     _check("lasting", lasting, lasting is None or (_is_number(lasting) and 0 <= lasting < inf), "a number of seconds")
     _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")
     _check("loop", loop, loop in ("trio", "asyncio"), "'trio' or 'asyncio'")
     _check("limit", limit, _is_number(limit) and limit > 0, "a positive number of seconds")
     _check("twice", twice, isinstance(twice, bool), "True or False")
     try:
-        kinds = parse_fault_kinds(faults)
+        kinds = parse_fault_kinds("all" if faults is None else faults)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
@@ -152,11 +153,12 @@ def simulate(
             __tracebackhide__ = True
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
             bound = (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
-            search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice)
-            arguments = {**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs}
-            of_example = seeds_of_example(arguments, seeds) if seeds is None or isinstance(seeds, int) else None
+            search = SeedSearch(
+                _bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice, faults is None
+            )
+            drawn = drawn_arguments({**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs})
             with highest_targets():
-                failure = _find_failure(search, of_example or chosen)
+                failure = _find_failure(search, listed or partial(choose_seeds, drawn, count))
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 
@@ -177,17 +179,16 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float)
 
 
-def _check_seeds(seeds: object) -> Sequence[int]:
-    chosen: Sequence[int] = ()
-    if isinstance(seeds, int):
-        chosen = range(1, seeds + 1)
-    elif isinstance(seeds, range):
-        chosen = seeds
-    elif isinstance(seeds, Iterable):
-        listed = tuple(seeds)
-        chosen = listed if all(isinstance(seed, int) for seed in listed) else ()
-    _check("seeds", seeds, bool(chosen), "a positive number of seeds, or a list of integers")
-    return chosen
+def _check_seeds(seeds: object) -> tuple[int | None, Sequence[int]]:
+    """Return the number of seeds if *seeds* is a number, and the seeds that it lists."""
+    expected = "a positive number of seeds, or a list of integers"
+    if seeds is None or isinstance(seeds, int):
+        _check("seeds", seeds, seeds is None or seeds > 0, expected)
+        return seeds, ()
+    listed = seeds if isinstance(seeds, range) else tuple(seeds) if isinstance(seeds, Iterable) else ()
+    are_integers = isinstance(listed, range) or all(isinstance(seed, int) for seed in listed)
+    _check("seeds", seeds, bool(listed) and are_integers, expected)
+    return None, listed
 
 
 def _check_test(test: object) -> inspect.Signature:
@@ -240,7 +241,7 @@ def _is_misuse(error: BaseException) -> bool:
     return isinstance(error, InvalidRequest) and modules[-1].startswith("huton.testing.")
 
 
-def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
+def _find_failure(search: SeedSearch, seeds: Sequence[int] | Callable[[int], Sequence[int]]) -> FailedRun | None:
     """Run the test with each seed. Return the first failure, minimized and explained, or None."""
     __tracebackhide__ = True
     setting = os.environ.get(SEED_VARIABLE, "")
@@ -252,13 +253,16 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
-    name, has_faults = search.test.__name__, bool(search.fault_kinds)
+    name, options = (
+        search.test.__name__,
+        {"needs_effect": callable(seeds), "has_default_faults": search.has_default_faults},
+    )
     if setting:  # A single seed says little about the whole test.
         failure = search.find_first_failure(seeds, only=only)
     elif hypothesis_context() is not None:
-        failure = search.find_first_failure(seeds, progress=progress_of_examples(name, has_faults=has_faults))
+        failure = search.find_first_failure(seeds, progress=progress_of_examples(name, **options))
     else:
-        progress = SearchProgress(name, len(seeds), has_faults=has_faults)
+        progress = SearchProgress(name, **options)
         failure = search.find_first_failure(seeds, progress=progress)
         if failure is None:
             progress.finish()

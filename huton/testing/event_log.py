@@ -53,6 +53,8 @@ class ProgramEventLog(Trace):
         entries: the events, in chronological order.
         disturbances: those of ``DISTURBANCES`` that have occurred.
         conditions: whether each condition of ``cluster.sometimes`` has held, by its name.
+        has_own_faults: whether the test has injected a fault itself.
+        programs_returned: for each program on a member, whether it had returned when the test ended.
         fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
         fault_listeners: called with each fault that is about to start.
         outcomes: the outcome of each applied write, by session and sequence number. Filled only with a *recording*.
@@ -64,6 +66,8 @@ class ProgramEventLog(Trace):
         self.entries: Final[list[EventRecord]] = []
         self.disturbances: Final[set[str]] = set()
         self.conditions: Final[dict[str, bool]] = {}
+        self.has_own_faults = False
+        self.programs_returned: list[bool] = []
         self.fault_targets: Final[dict[str, tuple[str, Call]]] = {}
         self.outcomes: Final[dict[tuple[int, int], WriteOutcome]] = {}
         self.fault_listeners: Final[list[Callable[[Fault], object]]] = []

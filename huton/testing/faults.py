@@ -19,7 +19,7 @@ from huton.sim.profile import Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 from huton.sim.world import World
-from huton.testing.aimed_faults import SLOW_SERVICE, AimedFault, AimedFaults, CallSite, generate_aimed_faults
+from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, generate_aimed_faults
 from huton.testing.clock_faults import CLOCK_SKEW, generate_clock_faults, step_clock
 from huton.testing.event_log import ProgramEventLog
 
@@ -36,12 +36,12 @@ FAULT_KINDS: Final = {
     "stall_disk": "a member's disk writes hang",
     "fill_disk": "a member's disk is full",
     "sync_error": "a disk error stops a member, which restarts later",
+    "clock_skew": "a member's wall clock is set forward or back by 50 ms to an hour",
+    "slow_service": "a server gets to a TCP request late, so that a later request can overtake it",
 }
-"""The kinds of fault that "all" selects.
+"""The kinds of fault. ``simulate`` injects all of them by default, and "all" names them all.
 
-Two more kinds must be named, as in ``faults="all clock_skew slow_service"``. "clock_skew" sets the members' wall clocks
-forward and back by 50 ms to an hour: at the start, at calls and at random times. Monotonic clocks, and the test's
-clock, stay correct. With "slow_service", a server gets to a TCP request late, so that a later request can overtake it.
+Wall clocks step at the start, at calls and at random times. Monotonic clocks, and the test's clock, stay correct.
 
 No fault removes a member permanently, because the programs on that member must be able to restart.
 """
@@ -66,10 +66,9 @@ def parse_fault_kinds(text: str) -> tuple[str, ...]:
     """
     groups = [FAULT_KINDS if word == "all" else (word.replace("-", "_"),) for word in text.replace(",", " ").split()]
     kinds = tuple(dict.fromkeys(kind for kinds in groups for kind in kinds))
-    known = (*FAULT_KINDS, CLOCK_SKEW, SLOW_SERVICE)
-    unknown = [kind for kind in kinds if kind not in known]
+    unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
     if unknown:
-        raise ValueError(f"unknown fault {unknown[0]!r}: expected all, or any of {', '.join(known)}")
+        raise ValueError(f"unknown fault {unknown[0]!r}: expected all, or any of {', '.join(FAULT_KINDS)}")
     return kinds
 
 
@@ -109,12 +108,8 @@ def _profile_for(kinds: tuple[str, ...]) -> Profile:
 def generate_faults(
     seed: int, nodes: int, kinds: tuple[str, ...], seconds: float | None, sites: Sequence[CallSite] = ()
 ) -> tuple[Fault, ...]:
-    """Return the faults that *seed* generates for a window of *seconds*, in a test with the given call *sites*.
-
-    If *seconds* is None, the late sites get faults too.
-    """
+    """Return the faults that *seed* generates for a window of *seconds*, in a test with the given call *sites*."""
     window_ns = _window_ns(seconds)
-    sites = [site for site in sites if seconds is None or not site.is_late]
     options = attrs.evolve(make_schedule(seed, nodes).options, heal_at_ns=window_ns, duration_ns=2 * window_ns)
     rng = KeyedRandom(seed)
     if not kinds or not window_ns:

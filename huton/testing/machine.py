@@ -108,7 +108,8 @@ class ClusterMachine(RuleBasedStateMachine):
         simulation, name = self.cluster._simulation, type(self).__name__
         if error is None:
             # A machine that only uses the test's own buckets has no call that a fault could affect.
-            progress = progress_of_examples(name, has_faults=bool(self._parsed_fault_kinds), warns=False)
+            progress = progress_of_examples(name, needs_effect=False)
+            progress.expect(1, 0, self._parsed_fault_kinds)
             progress.add_run(simulation.event_log)
         else:
             explain_example(FailedRun(simulation.seed, (), 0, error, simulation.event_log, simulation.world), name)

@@ -70,19 +70,28 @@ class Run:
         search = attrs.evolve(self.hunt, test=async_test if iscoroutinefunction(function) else sync_test)
         with patch_stdlib():
             failure = search.run(self.seed, self.faults, self.of, event_log)
+            if self.faults and search.has_default_faults and event_log.has_own_faults:
+                event_log = new_example_log()
+                failure = search.run(self.seed, (), 0, event_log)
         if failure is not None:
             explain_example(failure, name)
             raise failure.error
-        progress_of_examples(name, has_faults=bool(search.fault_kinds)).add_run(event_log)
+        progress = progress_of_examples(name, needs_effect=True, has_default_faults=search.has_default_faults)
+        progress.expect(1, 0, () if search.has_default_faults and event_log.has_own_faults else search.fault_kinds)
+        progress.add_run(event_log)
 
 
 def runs(
-    *, faults: str = "", lasting: Seconds | None = None, nodes: int = 3, loop: Literal["trio", "asyncio"] = "trio"
+    *,
+    faults: str | None = None,
+    lasting: Seconds | None = None,
+    nodes: int = 3,
+    loop: Literal["trio", "asyncio"] = "trio",
 ) -> st.SearchStrategy[Run]:
     """Return a strategy for runs, which shrinks toward fewer faults. The arguments are as for ``simulate``."""
     lasting = None if lasting is None else to_seconds(lasting)
-    kinds = parse_fault_kinds(faults)
-    search = SeedSearch(_noop, kinds, lasting, nodes, loop, 600)
+    kinds = () if lasting == 0 else parse_fault_kinds("all" if faults is None else faults)
+    search = SeedSearch(_noop, kinds, lasting, nodes, loop, 600, has_default_faults=faults is None)
 
     @st.composite
     def draw_run(draw: st.DrawFn) -> Run:

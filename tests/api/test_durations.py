@@ -148,10 +148,10 @@ async def sleep_and_wait(cluster: huton.testing.Cluster) -> None:
 
 
 def test_simulate_takes_a_timedelta() -> None:
-    simulate(seeds=1, lasting=SHORT, limit=LONG)(sleep_and_wait)()
+    simulate(seeds=1, faults="", lasting=SHORT, limit=LONG)(sleep_and_wait)()
 
 
 @settings(max_examples=1, deadline=None)
-@given(run=runs(lasting=SHORT))
+@given(run=runs(faults="", lasting=SHORT))
 def test_the_strategy_takes_a_timedelta(run: Any) -> None:
     run(sleep_and_wait)

@@ -54,7 +54,7 @@ async def hold(node: huton.Node) -> None:
 def test_a_free_lock_is_acquired_however_short_the_timeout(acquire: AcquireFunction, seconds: float) -> None:
     outcomes: list[type | None] = []
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         cluster.start(attempt, acquire, 0, seconds, outcomes, on="n1")
         await trio.sleep(3)
@@ -68,7 +68,7 @@ def test_a_free_lock_is_acquired_however_short_the_timeout(acquire: AcquireFunct
 def test_without_a_quorum_a_timeout_is_not_lock_taken(acquire: AcquireFunction, queued: bool) -> None:
     outcomes: list[type | None] = []
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         if queued:
             cluster.start(hold, on="n2")
@@ -83,7 +83,7 @@ def test_without_a_quorum_a_timeout_is_not_lock_taken(acquire: AcquireFunction, 
     assert set(outcomes) <= {huton.NoLeader, huton.OutcomeUnknown}
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_the_shorter_of_two_timeouts_applies(cluster: Cluster) -> None:
     async def program(node: huton.Node) -> None:
         await node.lock("job").acquire()
@@ -100,7 +100,7 @@ async def test_the_shorter_of_two_timeouts_applies(cluster: Cluster) -> None:
     assert done
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_a_lock_is_held_although_its_reply_took_longer_than_the_ttl(cluster: Cluster) -> None:
     async def program(node: huton.Node) -> None:
         await trio.sleep(2)
@@ -118,7 +118,7 @@ async def test_a_lock_is_held_although_its_reply_took_longer_than_the_ttl(cluste
     assert done
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_lease_expires_without_a_quorum(cluster: Cluster) -> None:
     """Renewals fail, so the holder gives up the lock before another caller could acquire it."""
 

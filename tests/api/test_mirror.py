@@ -228,7 +228,7 @@ def test_mirrors_stay_consistent_and_converge_under_faults(loop: Any) -> None:
     run()
 
 
-@huton.testing.simulate(seeds=1)
+@huton.testing.simulate(seeds=1, faults="")
 async def test_a_mirror_reports_an_outage_and_catches_up(cluster: huton.testing.Cluster) -> None:
     """It keeps its contents while its member is cut off."""
     mirrors = []

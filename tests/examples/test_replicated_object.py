@@ -54,7 +54,7 @@ class Divider(Waitlist):
 
 
 @pytest.mark.slow
-@huton.testing.simulate(seeds=1)
+@huton.testing.simulate(seeds=1, faults="")
 async def test_a_failed_command_raises_for_its_caller_and_a_closed_copy_refuses_commands(cluster):
     async def divide(node):
         async with replicate(node, "divider", Divider) as divider:

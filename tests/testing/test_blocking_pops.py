@@ -14,7 +14,7 @@ JOBS = 8
 
 
 @pytest.mark.slow
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_cancelled_pops_lose_no_element(cluster: Cluster) -> None:
     """Each worker cancels its pops after growing delays, so some are cancelled while they are being committed."""
 

@@ -50,7 +50,7 @@ def search_for(save: Any, faults: str) -> SeedSearch:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("faults", ["clock_skew", "all clock_skew"])
+@pytest.mark.parametrize("faults", ["clock_skew", "all"])
 def test_search_finds_last_write_wins_by_wall_clock(faults: str) -> None:
     """The failure shrinks to one wrong clock, which the report names."""
     search = search_for(save_by_clock, faults)
@@ -67,7 +67,7 @@ def test_search_finds_last_write_wins_by_wall_clock(faults: str) -> None:
 @pytest.mark.long
 def test_corrected_program_passes() -> None:
     """A counter orders the writes, whatever the clocks say."""
-    assert search_for(save_by_counter, "all clock_skew").find_first_failure(range(1, 201)) is None
+    assert search_for(save_by_counter, "all").find_first_failure(range(1, 201)) is None
 
 
 def test_all_does_not_include_later_kinds() -> None:

@@ -17,7 +17,7 @@ from huton.testing import Cluster, SyncCluster, TestFailed, simulate
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_async_bucket_takes_a_codec(loop) -> None:
-    @simulate(seeds=1, loop=loop)
+    @simulate(seeds=1, faults="", loop=loop)
     async def check(cluster) -> None:
         await cluster.bucket("a", codec="json").set("k", [1])
         assert await cluster.bucket("a").get("k") == b"[1]"

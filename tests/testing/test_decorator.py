@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 import huton
 from huton.testing import simulate
 
-once = simulate(seeds=1, nodes=1)
+once = simulate(seeds=1, faults="", nodes=1)
 
 
 class TestMethods:
@@ -138,13 +138,13 @@ import huton.testing
 
 class TestOptions:
     @pytest.mark.parametrize("text", ["it's :: odd"])
-    @huton.testing.simulate(seeds=1, nodes=1)
+    @huton.testing.simulate(seeds=1, faults="", nodes=1)
     def test_fails(self, cluster, text, request, tmp_path):
         cluster.bucket("a").set("b", request.config.option.flavor.encode())
         assert False
 
 
-@huton.testing.simulate(seeds=1, nodes=1)
+@huton.testing.simulate(seeds=1, faults="", nodes=1)
 def test_fails_and_cannot_be_set_up_again(cluster, only_once):
     assert False
 

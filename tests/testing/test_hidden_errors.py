@@ -380,7 +380,7 @@ def test_failure_names_an_earlier_refusal():
 def test_refusal_that_the_test_receives_does_not_warn():
     with open_cluster(nodes=1) as cluster, pytest.raises(huton.testing.NotSimulated):
         cluster.start(refused).wait()
-    simulate(seeds=1, nodes=1)(lambda cluster: caught(None))()
+    simulate(seeds=1, faults="", nodes=1)(lambda cluster: caught(None))()
 
 
 def with_select(fd):

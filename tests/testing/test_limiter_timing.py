@@ -18,7 +18,7 @@ async def hold(node: huton.Node, number: int, seconds: float, held: list[int]) -
 
 
 @pytest.mark.slow
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_waiters_get_a_crashed_holders_permit_in_arrival_order(cluster: Cluster) -> None:
     """The other holder renews its permit meanwhile, so the waiters take turns on one permit."""
     held: list[int] = []
@@ -35,7 +35,7 @@ async def test_waiters_get_a_crashed_holders_permit_in_arrival_order(cluster: Cl
     assert cluster.now - died_at < TTL + 1
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_a_limiter_refills_while_the_cluster_is_idle(cluster: Cluster) -> None:
     """Each hit is one write, and a hit that waits for ``retry_after`` is allowed."""
     hits: list[huton.RateLimitResult] = []

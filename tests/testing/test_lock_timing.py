@@ -20,7 +20,7 @@ async def hold(node: huton.Node, seconds: float, held: list[str]) -> None:
 
 @pytest.mark.slow
 def test_outage_counts_toward_ttls_and_every_waiter_still_gets_the_lock() -> None:
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         held: list[str] = []
         await cluster.bucket("b").set("key", b"", ttl=9)
@@ -43,7 +43,7 @@ def test_outage_counts_toward_ttls_and_every_waiter_still_gets_the_lock() -> Non
 def test_crashed_holders_lock_is_handed_over_after_ttl(leads: bool) -> None:
     """The handover takes at most the TTL plus 0.5 s, even if the holder was also the leader."""
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         held: list[str] = []
         holder = next(name for name in cluster.names if (name == cluster.leader) == leads)
@@ -61,7 +61,7 @@ def test_crashed_holders_lock_is_handed_over_after_ttl(leads: bool) -> None:
 
 
 @pytest.mark.slow
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_holder_keeps_lock_across_leader_failover(cluster: Cluster) -> None:
     """The holder's fenced write succeeds, and the waiter waits until the holder has finished."""
     held: list[str] = []
@@ -97,7 +97,7 @@ async def measure_waiter_writes(node: huton.Node, written: list[int]) -> None:
 
 
 @pytest.mark.slow
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_lock_waiters_cause_no_writes(cluster: Cluster) -> None:
     """The only writes are the holder's renewals, three per TTL."""
     written: list[int] = []

@@ -9,7 +9,7 @@ import huton.sync
 from huton.testing import Cluster, simulate
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_subscribers_get_each_message_once_while_the_leader_is_killed(cluster: Cluster) -> None:
     """One subscriber runs on trio, and the other in a thread."""
     on_trio: list[int] = []

@@ -25,7 +25,7 @@ from tests.testing import text_service
 pytestmark = pytest.mark.slow
 
 
-def new_search(test, loop="asyncio", kinds="all slow_service") -> SeedSearch:
+def new_search(test, loop="asyncio", kinds="all") -> SeedSearch:
     return SeedSearch(test, parse_fault_kinds(kinds), None, 3, loop, 600)
 
 
@@ -223,7 +223,7 @@ def order(cluster, *, is_fixed=False) -> None:
 
 
 def test_a_refund_can_overtake_its_charge() -> None:
-    search = new_search(order, "trio", "all slow_service")
+    search = new_search(order, "trio", "all")
     failure = search.find_first_failure(range(1, 101))
     assert failure is not None
     rows = build_timeline(failure.event_log, failure.world.now)

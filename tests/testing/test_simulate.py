@@ -41,7 +41,7 @@ def in_a_thread(node: huton.sync.Node, seen: list[object]) -> None:
     seen.append((node.name, node.bucket("sums").increment("threads", timeout=5)))
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_trio_asyncio_and_sync_programs_share_one_cluster(cluster: Cluster) -> None:
     seen: list[object] = []
     for program, loop in ((on_trio, "trio"), (on_asyncio, "asyncio"), (in_a_thread, None)):
@@ -62,7 +62,7 @@ async def hold(node: huton.Node, seconds: float, seen: list[str]) -> None:
     await trio.sleep(seconds)
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_locks_are_released_on_exit_but_expire_after_crash(cluster: Cluster) -> None:
     """A program that returns releases its locks; a crashed one blocks waiters until the TTL expires."""
     seen: list[str] = []
@@ -96,7 +96,7 @@ async def aio_main(seen: list[object]) -> None:
         seen.append((node.name, len(node.members()), node.status().leader))
 
 
-@simulate(seeds=1, nodes=5, loop="asyncio")
+@simulate(seeds=1, faults="", nodes=5, loop="asyncio")
 async def test_start_main_programs_open_their_own_nodes(cluster: Cluster) -> None:
     seen: list[object] = []
     cluster.start_main(main, "whatever", seen, on="n1", loop="trio")
@@ -116,7 +116,7 @@ async def record_time(node: huton.Node, seen: list[object]) -> None:
 def test_time_is_virtual_and_randomness_is_seeded() -> None:
     seen: list[list[object]] = []
 
-    @simulate(seeds=[7, 7, 8])
+    @simulate(seeds=[7, 7, 8], faults="")
     async def run(cluster: Cluster) -> None:
         seen.append([])
         cluster.start(record_time, seen[-1], on="n2")
@@ -143,7 +143,7 @@ def test_unsupported_operation_raises_not_simulated(what, unexplained) -> None:
     async def escape(node: huton.Node) -> None:
         UNSIMULATED_CALLS[what]()
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         cluster.start(escape, on="n1")
         await cluster.finished()
@@ -196,7 +196,7 @@ async def attempt_requests(node: huton.Node, seen: list[str]) -> None:
 
 
 @pytest.mark.slow
-@simulate(seeds=2)
+@simulate(seeds=2, faults="")
 def test_pause_stops_programs_and_partition_lasts_until_heal(cluster: SyncCluster) -> None:
     beaten: list[float] = []
     cluster.start(heartbeat, beaten, on="n1")
@@ -234,7 +234,7 @@ def test_deadlock_fails_the_test(unexplained) -> None:
     async def waits(node: huton.Node) -> None:
         await trio.sleep_forever()
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def waits_too(cluster: Cluster) -> None:
         cluster.start(waits, on="n1")
         await trio.sleep_forever()
@@ -249,7 +249,7 @@ def test_always_checks_invariant_after_every_step(unexplained) -> None:
         await trio.sleep(0.01)
         inside.remove(node.name)
 
-    @simulate(seeds=20)
+    @simulate(seeds=20, faults="")
     async def run(cluster: Cluster) -> None:
         inside: list[str] = []
         cluster.always(lambda: len(inside) < 2)
@@ -261,7 +261,7 @@ def test_always_checks_invariant_after_every_step(unexplained) -> None:
 
 
 @pytest.mark.parametrize("number", [3])
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_simulate_works_with_fixtures_and_parameters(cluster: Cluster, number: int, tmp_path) -> None:
     assert (number, tmp_path.is_dir(), cluster.names) == (3, True, ("n1", "n2", "n3"))
 
@@ -302,7 +302,7 @@ def test_failure_report_shows_events_and_how_to_reproduce(tmp_path, monkeypatch)
 
 @pytest.mark.slow
 def test_failure_without_events_is_reproducible() -> None:
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def fails(cluster: Cluster) -> None:
         raise RuntimeError("at once")
 

@@ -132,7 +132,7 @@ def test_hypothesis_shrinks_runs_and_their_arguments() -> None:
         phases=[Phase.generate, Phase.shrink],
         suppress_health_check=list(HealthCheck),
     )
-    @given(run=runs(), amounts=st.lists(st.integers(6, 9), max_size=2))
+    @given(run=runs(faults=""), amounts=st.lists(st.integers(6, 9), max_size=2))
     def sums(run: Run, amounts: list[int]) -> None:
         found.append((run, amounts))
         run(add_all, amounts)

@@ -50,7 +50,7 @@ def test_each_instance_has_its_own_modules_until_it_crashes(outside, huton_clust
     assert not {"flask_app", "store"} & sys.modules.keys()
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 def test_thread_lock_protects_one_instance_but_not_several(cluster, outside) -> None:
     client = cluster.serve("flask_app:app")
     with ThreadPoolExecutor(6) as pool:
@@ -60,7 +60,7 @@ def test_thread_lock_protects_one_instance_but_not_several(cluster, outside) -> 
         assert int(cluster.bucket("sums").get("n")) < 12
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 def test_request_continues_after_a_timeout_but_not_after_a_crash(cluster, outside) -> None:
     client = cluster.serve("flask_app:app", on="n1", shared=[outside])
     assert client.post("/slow", timeout=1).status_code == 504
@@ -82,7 +82,7 @@ def test_wsgi_request_arrives_intact_and_only_expected_errors_give_500(outside, 
     assert not caplog.records
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_fastapi_runs_def_and_async_endpoints_concurrently(cluster, outside) -> None:
     client = cluster.serve("fastapi_app:app", on="n1")
     began, results = cluster.now, []

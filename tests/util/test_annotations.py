@@ -90,7 +90,7 @@ def test_tasks_hooks_queues_and_memoize_accept_the_function(tasks, module):
 
 @pytest.mark.slow
 def test_a_simulated_test_and_its_programs_are_accepted(module):
-    huton.testing.simulate(seeds=1, nodes=1)(module.check)()
+    huton.testing.simulate(seeds=1, faults="", nodes=1)(module.check)()
 
 
 def test_the_predicate_of_djangos_task_backend_is_accepted(module):

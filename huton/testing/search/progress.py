@@ -6,6 +6,7 @@ import sys
 import time
 import warnings
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
@@ -21,8 +22,8 @@ from huton.testing.simulation import TestFailed
 PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
 
-EXAMPLE_RUNS_MIN: Final = 50
-"""A Hypothesis test with fewer runs does not warn, because its faults may have missed all calls by chance."""
+FULL_SEARCH_RUNS_MIN: Final = 50
+"""In fewer runs, the faults may have missed all calls by chance."""
 
 LINES_MAX: Final = 20
 """The summary names at most this many lines that got no fault."""
@@ -38,16 +39,22 @@ class SearchProgress:
 
     Args:
         name: the test's name.
-        total: the number of seeds, or None if Hypothesis decides how many runs there are.
-        has_faults: whether the test asked for random faults.
-        warns: whether to warn if they have no effect.
+        is_example: whether Hypothesis decides how many runs there are.
+        needs_effect: whether a full search fails if its faults have no effect.
+        has_default_faults: whether the test has not asked for its faults.
     """
 
-    def __init__(self, name: str, total: int | None, *, has_faults: bool, warns: bool = True) -> None:
-        self._warns = warns
+    def __init__(
+        self, name: str, *, is_example: bool = False, needs_effect: bool, has_default_faults: bool = False
+    ) -> None:
         self._name = name
-        self._total = total
-        self._has_faults = has_faults
+        self._is_example = is_example
+        self._needs_effect = needs_effect
+        self._has_default_faults = has_default_faults
+        self._total: int | None = None
+        self._aimed_count = 0
+        self._kinds: set[str] = set()
+        self._has_programs = self._has_returned = self._has_calls = self._has_hit = False
         self._runs = 0
         self._disturbed_runs = 0
         self._runs_by_disturbance: Counter[str] = Counter()
@@ -56,6 +63,12 @@ class SearchProgress:
         self._lines: set[SourceLine] = set()
         self._lines_with_faults: set[SourceLine] = set()
         self._started = self._shown = time.monotonic()
+
+    def expect(self, runs: int, aimed_count: int, kinds: Sequence[str]) -> None:
+        """Announce *runs* with these *kinds* of fault. It takes *aimed_count* runs to aim each kind at each line."""
+        self._kinds.update(kinds)
+        if not self._is_example:
+            self._total, self._aimed_count = runs, aimed_count
 
     def add_run(self, event_log: ProgramEventLog) -> None:
         """Count a run that passed, and show a progress line if one is due."""
@@ -66,6 +79,10 @@ class SearchProgress:
         self._runs_by_condition.update({name: int(held) for name, held in event_log.conditions.items()})
         calls = event_log.target_calls()
         hit = [call for call in calls if call.is_disturbed] + [call for _, call in event_log.fault_targets.values()]
+        self._has_programs |= bool(event_log.programs_returned)
+        self._has_returned |= bool(event_log.programs_returned) and all(event_log.programs_returned)
+        self._has_calls |= bool(calls)
+        self._has_hit |= bool(event_log.disturbances or event_log.fault_targets)
         self._lines.update(line for call in calls for line in call.stack[-2:])
         self._lines_with_faults.update(line for call in hit for line in call.stack)
         now = time.monotonic()
@@ -96,12 +113,10 @@ class SearchProgress:
                 f"{summary}, but {' and '.join(unmet)} never held: check the condition of cluster.sometimes, or use "
                 "more seeds or kinds of fault"
             )
-        # A wrong clock makes no call fail.
-        expects_disturbance = self._has_faults and list(self._runs_by_fault) != [CLOCK_SKEW]
         if self._disturbed_runs:
             counts = ", ".join(f"{name} in {self._runs_by_disturbance[name]}" for name in DISTURBANCES)
             summary += f"; faults affected a call in {self._disturbed_runs} (calls {counts})"
-        elif expects_disturbance:
+        elif self._kinds != {CLOCK_SKEW}:  # A wrong clock makes no call fail.
             summary += "; no fault affected a call"
         if skewed_runs := self._runs_by_fault[CLOCK_SKEW]:
             summary += f"; clocks differed in {skewed_runs}"
@@ -109,12 +124,13 @@ class SearchProgress:
         if missed := sorted(self._lines - self._lines_with_faults):
             summary += f"; no fault reached {', '.join(map(str, missed[:LINES_MAX]))}"
             summary += f" and {len(missed) - LINES_MAX} more lines" if len(missed) > LINES_MAX else ""
+        if not self._kinds:
+            return
         if running_items:
-            running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary if self._has_faults else ""))
-        elif self._has_faults:
+            running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary))
+        else:
             _show(f"{self._name}: {summary}")
-        is_significant = self._total is not None or self._runs >= EXAMPLE_RUNS_MIN
-        if expects_disturbance and not self._disturbed_runs and self._warns and is_significant:
+        if self._has_tested_nothing():
             warnings.warn(
                 f"{self._name} passed, but in none of its {self._runs} runs did a call fail, time out, get retried or "
                 "get interrupted, so its error handling is untested. Check that the test waits for its programs, and "
@@ -123,18 +139,30 @@ class SearchProgress:
                 stacklevel=2,
             )
 
+    def _has_tested_nothing(self) -> bool:
+        """Return whether no fault has reached the programs, and chance cannot explain that."""
+        has_skewed_clocks = self._kinds == {CLOCK_SKEW} and self._has_returned  # Programs read clocks without a call.
+        if not (self._needs_effect and self._has_programs) or self._has_hit or has_skewed_clocks:
+            return False
+        if not self._has_calls and self._has_returned and self._has_default_faults:
+            return False  # The programs have no line at which a fault could be aimed.
+        has_no_target = not (self._is_example or self._has_calls)
+        return has_no_target or self._runs >= max(FULL_SEARCH_RUNS_MIN, self._aimed_count)
+
 
 _by_name: Final[WeakValueDictionary[str, SearchProgress]] = WeakValueDictionary()
 
 
-def progress_of_examples(name: str, *, has_faults: bool, warns: bool = True) -> SearchProgress:
+def progress_of_examples(name: str, *, needs_effect: bool, has_default_faults: bool = False) -> SearchProgress:
     """Return the progress that all examples of the Hypothesis test *name* share.
 
     Only pytest knows which example was the last, so other test runners show no summary.
     """
     progress = _by_name.get(name)
     if progress is None or progress.finish_examples not in after_test:
-        progress = _by_name[name] = SearchProgress(name, None, has_faults=has_faults, warns=warns)
+        progress = _by_name[name] = SearchProgress(
+            name, is_example=True, needs_effect=needs_effect, has_default_faults=has_default_faults
+        )
         if running_items:
             after_test.append(progress.finish_examples)
     return progress

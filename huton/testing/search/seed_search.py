@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal
@@ -14,7 +14,7 @@ from huton.sim.fault_kinds import Fault
 from huton.sim.mutation.score import cpu_seconds
 from huton.sim.shrink.oracle import ddmin
 from huton.sim.world import World
-from huton.testing.aimed_faults import CallSite, find_call_sites
+from huton.testing.aimed_faults import CallSite, count_aimed_seeds, find_call_sites
 from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
@@ -54,7 +54,11 @@ class FailedRun:
 
 @attrs.frozen(eq=False)
 class SeedSearch:
-    """A test and the settings shared by all its runs; see ``simulate``."""
+    """A test and the settings shared by all its runs; see ``simulate``.
+
+    Attributes:
+        has_default_faults: whether the test has not asked for *fault_kinds*, so that faults of its own replace them.
+    """
 
     test: Callable[..., Any]
     fault_kinds: tuple[str, ...]
@@ -63,10 +67,11 @@ class SeedSearch:
     loop: Literal["trio", "asyncio"]
     limit: float
     twice: bool = False
+    has_default_faults: bool = False
 
     def find_first_failure(
         self,
-        seeds: Iterable[int],
+        seeds: Sequence[int] | Callable[[int], Sequence[int]],
         *,
         only: Sequence[str] | None = None,
         progress: SearchProgress | None = None,
@@ -74,6 +79,7 @@ class SeedSearch:
         """Return the first failing run, without minimizing it, or None.
 
         Args:
+            seeds: the seeds, or a function that gets the result of ``count_aimed_seeds`` and returns them.
             only: if given, inject only the faults with these ids.
             progress: if given, counts the runs that pass.
 
@@ -82,23 +88,34 @@ class SeedSearch:
         """
         __tracebackhide__ = True
         with patch_stdlib(), record_calls():
-            sites: tuple[CallSite, ...] = ()
+            kinds = () if self.fault_window_s == 0 else self.fault_kinds
+            sites: list[CallSite] = []
             faultless: FailedRun | None = None
-            if self.fault_kinds and self.fault_window_s != 0:
+            if kinds:
                 # A run without faults shows where the programs call huton. Its seed is fixed, so that the faults of
                 # a later run do not depend on the other seeds of the search.
                 event_log = ProgramEventLog()
                 faultless = self.run(0, (), 0, event_log)
-                # A test may expect a fault. But if the same run now passes, the first one has left state behind, which
-                # would hide the failure in later runs too.
+                # If the same run now passes, the first one has left state behind, which would hide the failure in
+                # later runs too.
                 if faultless is not None and self.run(0, (), 0) is None:
                     return faultless
-                sites = find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
+                found = find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
+                sites = [site for site in found if self.fault_window_s is None or not site.is_late]
+                if self.has_default_faults and event_log.has_own_faults:
+                    kinds, faultless = (), None
+            aimed_count = count_aimed_seeds(kinds, sites)
+            seeds = seeds(aimed_count) if callable(seeds) else seeds
+            if progress is not None:
+                progress.expect(len(seeds), aimed_count, kinds)
             for seed in seeds:
-                faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s, sites)
+                faults = generate_faults(seed, self.nodes, kinds, self.fault_window_s, sites)
                 chosen = faults if only is None else tuple([fault for fault in faults if fault.id in only])
                 event_log = ProgramEventLog()
                 failure = self.run(seed, chosen, len(faults), event_log)
+                if chosen and self.has_default_faults and event_log.has_own_faults:  # Only some seeds inject them.
+                    chosen, event_log = (), ProgramEventLog()
+                    failure = self.run(seed, (), 0, event_log)
                 if failure is not None:
                     return failure
                 if self.twice:
@@ -189,6 +206,7 @@ class SeedSearch:
             raise
         except BaseException as raised:
             error = raised
+        event_log.programs_returned = [each.has_returned for each in simulation.programs if each.member is not None]
         simulation.close()
         if error is None:
             return None

@@ -88,7 +88,7 @@ def command_line_keeps_text_and_backups_are_scheduled() -> None:
         wait_until(lambda: any(Path("backups").glob("*.backup")))
 
 
-@huton.testing.simulate(seeds=1, loop="asyncio")
+@huton.testing.simulate(seeds=1, faults="", loop="asyncio")
 async def virtual_timers_are_exact(cluster) -> None:
     await cluster.bucket("b").set("key", b"value")
     later = asyncio.create_task(asleep_at_least(0.005))

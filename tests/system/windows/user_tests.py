@@ -28,7 +28,7 @@ async def test_programs_survive_crashes(cluster):
     assert len(await cluster.bucket("visits").scan()) == 3
 
 
-@huton.testing.simulate(seeds=1)
+@huton.testing.simulate(seeds=1, faults="")
 async def test_that_fails(cluster):
     await cluster.start(visit, on="n1").wait()
     assert await cluster.bucket("visits").get("数据")

@@ -28,7 +28,7 @@ async def test_on_asyncio(cluster: Cluster) -> None:
     assert sorted(done) == ["a", "b", "c"]
 
 
-@simulate(seeds=2)
+@simulate(seeds=2, faults="")
 def test_in_threads(cluster: SyncCluster) -> None:
     done: list[str] = []
     cluster.start(work_in_a_thread, done)

@@ -36,7 +36,7 @@ async def ping(host):
 
 
 @pytest.mark.parametrize("fault", ["partition", "pause"])
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_a_connection_outlasts_a_fault(cluster: Cluster, fault) -> None:
     cluster.start_main(echo, on="n1")
     stream = await trio.open_tcp_stream("n1", 7)
@@ -48,7 +48,7 @@ async def test_a_connection_outlasts_a_fault(cluster: Cluster, fault) -> None:
 
 
 @pytest.mark.slow
-@simulate(seeds=1, nodes=1, limit=1000)
+@simulate(seeds=1, faults="", nodes=1, limit=1000)
 async def test_tcp_gives_up_after_a_long_partition(cluster: Cluster) -> None:
     cluster.kill("n1")  # Its timers would make the test slow.
     cluster.start_fake("echo", echo)
@@ -61,7 +61,7 @@ async def test_tcp_gives_up_after_a_long_partition(cluster: Cluster) -> None:
         await stream.receive_some()
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_a_partition_delays_a_handshake_between_members(cluster: Cluster) -> None:
     cluster.start_main(echo, on="n1")
     cluster.partition("n2")
@@ -73,7 +73,7 @@ async def test_a_partition_delays_a_handshake_between_members(cluster: Cluster) 
     assert await cut_off == {"n2": b"x"}
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_a_kill_closes_connections_and_frees_the_port(cluster: Cluster) -> None:
     cluster.start_main(echo, on="n1")
     stream = await trio.open_tcp_stream("n1", 7)
@@ -85,7 +85,7 @@ async def test_a_kill_closes_connections_and_frees_the_port(cluster: Cluster) ->
     assert await ping("n1") == b"x"
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_some_writes_are_split(cluster: Cluster) -> None:
     cluster.start_fake("Echo.example", echo)
     stream, sizes = await trio.open_tcp_stream("echo.example", 7), set()
@@ -97,7 +97,7 @@ async def test_some_writes_are_split(cluster: Cluster) -> None:
     assert sizes == {1, 2}
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_other_members_cannot_reach_a_loopback_address(cluster: Cluster) -> None:
     async def is_refused():
         with pytest.raises(ConnectionRefusedError):
@@ -124,7 +124,7 @@ def test_a_pool_reuses_a_connection_until_its_server_dies(loop, has_poll, monkey
     if not has_poll:
         monkeypatch.delattr(select, "poll", raising=False)
 
-    @simulate(seeds=1, loop=loop)
+    @simulate(seeds=1, faults="", loop=loop)
     async def run(cluster: Cluster) -> None:
         cluster.start_main(serve_client_ports, on="n1", loop="asyncio")
         async with httpx.AsyncClient(base_url="http://n1", verify=False, trust_env=False) as client:
@@ -141,7 +141,7 @@ def test_a_pool_reuses_a_connection_until_its_server_dies(loop, has_poll, monkey
 def test_a_killed_server_leaves_no_thread_warning_or_log(main, caplog) -> None:
     threads = []
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         before = threading.enumerate()
         cluster.start_main(main, on="n1", loop="asyncio")
@@ -189,7 +189,7 @@ def test_a_fake_needs_a_host_name_of_its_own(host) -> None:
 
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_a_server_can_create_its_own_listening_socket(cluster: Cluster, loop) -> None:
     """anyio does so, like hypercorn, after it has asked whether the host has IPv6."""
 
@@ -250,7 +250,7 @@ def test_the_loop_does_not_poll_idle_connections(monkeypatch) -> None:
     polled, is_readable = [], SimulatedSocket.is_readable
     monkeypatch.setattr(SimulatedSocket, "is_readable", lambda sock: polled.append(sock) or is_readable(sock))
 
-    @simulate(seeds=1, nodes=1, loop="asyncio")
+    @simulate(seeds=1, faults="", nodes=1, loop="asyncio")
     async def run(cluster: Cluster) -> None:
         cluster.start_main(echo, loop="trio")
         _, writer = await asyncio.open_connection("n1", 7)
@@ -263,7 +263,7 @@ def test_the_loop_does_not_poll_idle_connections(monkeypatch) -> None:
     run()
 
 
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_the_segments_of_a_long_transfer_stay_large(cluster: Cluster) -> None:
     """If each read opened the window, the sender would repeat every split, until it sent single bytes."""
     cluster.start_main(echo)
@@ -277,7 +277,7 @@ async def test_the_segments_of_a_long_transfer_stay_large(cluster: Cluster) -> N
     assert reads < 300
 
 
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_a_runner_that_asks_for_a_stock_loop_is_simulated(cluster: Cluster) -> None:
     def main():
         with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # Like uvicorn.run.
@@ -287,7 +287,7 @@ async def test_a_runner_that_asks_for_a_stock_loop_is_simulated(cluster: Cluster
     assert cluster.now >= 20
 
 
-@simulate(seeds=1, nodes=1, loop="asyncio", twice=True)
+@simulate(seeds=1, faults="", nodes=1, loop="asyncio", twice=True)
 async def test_websocket_masks_do_not_make_two_runs_differ(cluster: Cluster) -> None:
     async def handle(request):
         websocket = web.WebSocketResponse()

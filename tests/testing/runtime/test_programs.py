@@ -89,7 +89,7 @@ async def leaves_a_job(node):
 @pytest.mark.parametrize("program", [leaves_a_thread, leaves_a_job])
 @pytest.mark.parametrize(("within", "limit"), [(5, 3600), (60, 20)])
 def test_thread_that_outlasts_the_wait_only_warns(program, within, limit):
-    @simulate(seeds=1, nodes=1, loop="asyncio", limit=limit)
+    @simulate(seeds=1, faults="", nodes=1, loop="asyncio", limit=limit)
     async def test(cluster):
         handle = cluster.start(program)
         await cluster.sleep(2)
@@ -167,7 +167,7 @@ def test_real_threads_do_not_draw_from_the_generators_of_the_run():
 def test_only_the_test_sees_the_context_of_its_fixtures():
     tenant = ContextVar("tenant", default="nobody")
 
-    @simulate(seeds=2, nodes=1)
+    @simulate(seeds=2, faults="", nodes=1)
     async def test(cluster):
         assert tenant.get() == "shop"
         tenant.set("the next run must not see this")
@@ -177,7 +177,7 @@ def test_only_the_test_sees_the_context_of_its_fixtures():
 
 
 def test_decimal_precision_does_not_outlast_a_run():
-    @simulate(seeds=2, nodes=1)
+    @simulate(seeds=2, faults="", nodes=1)
     def test(cluster):
         assert decimal.getcontext().prec == 9
         decimal.getcontext().prec = 5
@@ -187,7 +187,7 @@ def test_decimal_precision_does_not_outlast_a_run():
 
 
 def test_simulated_test_can_travel_while_a_fixture_does():
-    @simulate(seeds=1, nodes=1)
+    @simulate(seeds=1, faults="", nodes=1)
     def test(cluster):
         with time_machine.travel(datetime(2030, 6, 1, tzinfo=UTC)):
             cluster.sleep(1)
@@ -231,7 +231,7 @@ def test_hypothesis_gets_the_highest_score_of_an_example(monkeypatch):
 
     @settings(max_examples=1, deadline=None, database=None)
     @given(st.none())
-    @simulate(seeds=3, nodes=1)
+    @simulate(seeds=3, faults="", nodes=1)
     def test(cluster, _):
         target(left.pop(), label="size")
 

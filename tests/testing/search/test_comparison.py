@@ -27,7 +27,7 @@ def test_state_that_survives_a_run_is_reported(action: Callable[[Any, int], obje
     """The runs differ in a key, deep inside a value, in the number of calls, or only in their result."""
     runs = count()
 
-    @simulate(seeds=[7], nodes=1, twice=True)
+    @simulate(seeds=[7], faults="", nodes=1, twice=True)
     def test(cluster: SyncCluster) -> None:
         cluster.start(lambda node: action(node.bucket("b"), next(runs)))
         cluster.finished()
@@ -37,7 +37,7 @@ def test_state_that_survives_a_run_is_reported(action: Callable[[Any, int], obje
 
 
 @pytest.mark.slow
-@simulate(seeds=8, faults="all clock_skew", twice=True)
+@simulate(seeds=8, faults="all", twice=True)
 def test_deterministic_program_passes(cluster: SyncCluster) -> None:
     """The seed determines clocks, random values and process ids."""
 

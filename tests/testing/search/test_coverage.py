@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import attrs
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
@@ -49,7 +50,8 @@ def test_late_lines_do_not_change_the_other_faults_of_a_seed():
     sites = [CallSite("early", 2, writes=True, is_late=False), CallSite("late", 2, writes=True, is_late=True)]
     for seed in range(1, 30):
         early = generate_faults(seed, 3, tuple(FAULTS), 10, sites[:1])
-        assert generate_faults(seed, 3, tuple(FAULTS), None, sites)[: len(early)] == early
+        both = generate_faults(seed, 3, tuple(FAULTS), None, sites)
+        assert {attrs.evolve(fault, id="") for fault in early} <= {attrs.evolve(fault, id="") for fault in both}
 
 
 def test_summary_names_the_line_after_an_explicit_window(request):
@@ -61,7 +63,7 @@ def test_summary_names_the_line_after_an_explicit_window(request):
 def seeds_for(seeds, **arguments):
     """Return the seeds that the example with these *arguments* gets."""
     used = []
-    test = simulate(seeds=seeds, nodes=1)(lambda cluster, **_: used.append(cluster._simulation.seed))
+    test = simulate(seeds=seeds, faults="", nodes=1)(lambda cluster, **_: used.append(cluster._simulation.seed))
     FIXED(given(**{name: st.just(value) for name, value in arguments.items()})(test))()
     return used
 

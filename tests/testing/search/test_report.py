@@ -256,7 +256,7 @@ async def name_after(node: huton.Node, seconds: float) -> str:
     return node.name
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_handle_waits_for_its_own_programs_and_returns_their_results(cluster: huton.testing.Cluster) -> None:
     slow, fast = cluster.start(name_after, 30, on="n1"), cluster.start(name_after, 1, on=("n3", "n1"))
 

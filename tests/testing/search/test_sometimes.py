@@ -17,7 +17,7 @@ def test_search_names_the_conditions_that_never_held(monkeypatch: pytest.MonkeyP
     """One true value in one run is enough. A run that reproduces a failure is exempt."""
     runs = count()
 
-    @simulate(seeds=3, nodes=1)
+    @simulate(seeds=3, faults="", nodes=1)
     def test(cluster: SyncCluster) -> None:
         cluster.sometimes("rare", next(runs) == 1)
         cluster.sometimes("rare", 0)

@@ -8,7 +8,7 @@ from huton.testing import open_cluster, simulate
 
 
 @pytest.mark.parametrize("app", ["django_site:wsgi", "django_site:asgi"])
-@simulate(seeds=2)
+@simulate(seeds=2, faults="")
 def test_instances_share_the_cache_but_not_their_modules(cluster, app) -> None:
     client = cluster.serve(app)
     with ThreadPoolExecutor(6) as pool:
@@ -22,7 +22,7 @@ def test_unhandled_error_fails_the_test() -> None:
         cluster.serve("django_site:wsgi").get("/raise")
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 def test_test_client_works_in_a_program(cluster) -> None:
     import django_site  # noqa: F401  # sets Django up
     from django.test import Client
