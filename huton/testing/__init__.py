@@ -24,10 +24,9 @@ from huton.testing.consistency import (
 from huton.testing.decorator import simulate
 from huton.testing.faults import FAULT_KINDS as FAULTS
 from huton.testing.handles import Programs, SyncPrograms
-from huton.testing.hidden_errors import FailedAssertionWarning, NotSimulatedWarning
 from huton.testing.runtime.cooperative_thread import NotSimulated, StuckProgram
-from huton.testing.search.progress import IneffectiveFaultsWarning
 from huton.testing.simulation import TestFailed
+from huton.testing.verdicts import FailedAssertionWarning, IneffectiveFaultsWarning, NotSimulatedWarning
 
 __all__ = [
     "FAULTS",

@@ -45,6 +45,7 @@ from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.simulated_bridge import running_invariant
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram, is_clean_exit
 from huton.testing.socket_calls import SocketCalls
+from huton.testing.verdicts import Allowed, parse_allowed
 from huton.testing.web.start import start_app
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class BaseCluster(NodeOwner, Generic[H]):
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
 
         After *function* has returned or called ``sys.exit(0)``, the program waits for its threads that are not daemons.
-        If they outlast the *within* of ``finished`` or ``wait``, that call returns with a ``NotSimulatedWarning``.
+        If they outlast the *within* of ``finished`` or ``wait``, the test fails with ``NotSimulatedWarning``.
         ``os._exit(0)`` ends the program at once. Any other exit status fails the test.
 
         The test's random faults, which are generated from its seed, begin when the first program starts.
@@ -631,7 +632,9 @@ async def _call(function: Callable[..., object], args: tuple[object, ...]) -> ob
 
 
 @contextmanager
-def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Seconds = 10) -> Iterator[SyncCluster]:
+def open_cluster(
+    *, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Seconds = 10, allow: Allowed = ()
+) -> Iterator[SyncCluster]:
     """Simulate a cluster inside a ``with`` block.
 
     The simulation advances only during calls to the ``SyncCluster`` and its buckets. Programs see virtual time; the
@@ -640,7 +643,9 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Se
     """
     lasting = to_seconds(lasting)
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
-    with drive_cluster(seed, nodes=nodes, faults=drawn, fault_window_s=lasting) as cluster:
+    with drive_cluster(
+        seed, nodes=nodes, faults=drawn, fault_window_s=lasting, allowed=parse_allowed(allow)
+    ) as cluster:
         yield cluster
     if unmet := [repr(name) for name, held in cluster._simulation.event_log.conditions.items() if not held]:
         raise TestFailed(f"{' and '.join(unmet)} never held: check the condition of cluster.sometimes")

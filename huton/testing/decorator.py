@@ -28,6 +28,7 @@ from huton.testing.search.under_hypothesis import (
     set_default_settings,
     use_context,
 )
+from huton.testing.verdicts import Allowed, IneffectiveFaultsWarning, parse_allowed
 
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
@@ -56,6 +57,7 @@ def simulate(
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
     twice: bool = False,
+    allow: Allowed = (),
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]: ...
 
 
@@ -70,6 +72,7 @@ def simulate(
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
     twice: bool = False,
+    allow: Allowed = (),
 ) -> Callable[..., Any]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
@@ -81,16 +84,16 @@ def simulate(
     lines. With all kinds of fault, that takes 22 seeds for each line that writes, and 16 for each line that reads. Some
     runs get further faults at random calls or times, which also reach error handlers.
 
-    If only the run without faults fails, the test passes with a ``FailedAssertionWarning``, because it may expect a
-    fault. But if a repetition of that run passes, the test fails: state that survives a run has hidden the failure.
+    If only the run without faults fails, the test raises ``FailedAssertionWarning``. If a repetition of that run
+    passes, the test raises the error itself: state that survives a run has hidden the failure.
 
     A fault lasts up to 20 seconds. If a member's programs have set a TTL of up to 120 seconds, a pause is extended
     until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``, nor
     does a fault that begins after the first 10 seconds.
 
     A search prints its progress every 10 seconds. pytest's summary then says in how many runs a call failed, timed out,
-    was retried by huton, or was interrupted by a crash or a pause, and names the lines that no fault reached. If all
-    runs pass but no fault affected a call, the test issues ``IneffectiveFaultsWarning``.
+    was retried by huton, or was interrupted by a crash or a pause, and names the lines that no fault reached. If a
+    full search passes but no fault has reached a call, the test raises ``IneffectiveFaultsWarning``.
 
     If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
     repeats the run in a second process with the same pytest options, to check that the failure is reproducible. The
@@ -122,11 +125,15 @@ def simulate(
         limit: the time limit of each run, in virtual seconds.
         twice: whether to run each seed twice, and fail at the first call that differs. Both runs share a process, so
             this finds state that survives a run, but not a dependence on the hash seed.
+        allow: a warning class, or several, that must not fail the test: ``FailedAssertionWarning`` if it needs a fault
+            to pass, ``NotSimulatedWarning`` if a program survives a refused call, or ``IneffectiveFaultsWarning``. A
+            warning filter that names the class or the message has the same effect, unless its action is "error".
 
     Raises:
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
     count, listed = _check_seeds(seeds)
+    allowed = parse_allowed(allow)
     lasting, limit = None if lasting is None else to_seconds(lasting), to_seconds(limit)
     _check("faults", faults, isinstance(faults, str | None), 'a string such as "crash partition"')
     _check("lasting", lasting, lasting is None or (_is_number(lasting) and 0 <= lasting < inf), "a number of seconds")
@@ -154,7 +161,7 @@ def simulate(
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
             bound = (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
             search = SeedSearch(
-                _bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice, faults is None
+                _bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice, faults is None, allowed
             )
             drawn = drawn_arguments({**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs})
             with highest_targets():
@@ -253,9 +260,10 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int] | Callable[[int], Seq
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
+    needs_effect = callable(seeds) and IneffectiveFaultsWarning not in search.allowed
     name, options = (
         search.test.__name__,
-        {"needs_effect": callable(seeds), "has_default_faults": search.has_default_faults},
+        {"needs_effect": needs_effect, "has_default_faults": search.has_default_faults},
     )
     if setting:  # A single seed says little about the whole test.
         failure = search.find_first_failure(seeds, only=only)

@@ -20,8 +20,8 @@ class ProgramWait:
     """One wait until all of ``programs()`` have returned.
 
     The time by which a pause is extended to outlast a TTL does not count toward *within*. Both methods raise
-    ``TestFailed`` if a program has not returned after *within* virtual seconds. Threads that outlast it only cause a
-    warning.
+    ``TestFailed`` if a program has not returned after *within* virtual seconds. Threads that outlast it cause a
+    ``NotSimulatedWarning``.
     """
 
     def __init__(self, simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: Seconds) -> None:

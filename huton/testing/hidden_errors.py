@@ -10,22 +10,22 @@ import asyncio
 import errno
 import logging
 import sys
-import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from traceback import extract_tb, format_exception
+from pathlib import Path
+from traceback import extract_stack, extract_tb, format_exception
 from typing import Any, Final
 
 import attrs
 
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.thread_guard import Closed
-from huton._util.public import public
 from huton.errors import HutonError, LeaseLost, LockLost
 from huton.testing.calls import SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import NotSimulated, current
+from huton.testing.verdicts import FailedAssertionWarning, NotSimulatedWarning, is_enforced
 
 EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
 """One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
@@ -33,40 +33,7 @@ EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutErr
 CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError)
 """A broken connection leaves these in asyncio's own futures, and ends the task that serves it."""
 
-SERVER_WARNING: Final = "an assertion failed in a server"
-
-
-@public("huton.testing")
-class FailedAssertionWarning(UserWarning):
-    """Something failed that a correct test may expect.
-
-    An assertion failed in a job or task, but a retry succeeded or the test read the failure; a server of the test
-    caught its own assertion; or the test passed with all its faults, but failed without them.
-    """
-
-
-@public("huton.testing")
-class NotSimulatedWarning(UserWarning):
-    """A simulated test passed, but a real process would have behaved differently.
-
-    A program caught ``NotSimulated``, a worker retried after it, a library used a real connection, a signal went to the
-    test runner, or the test stopped waiting for a program's threads.
-
-    A filter that turns all warnings into errors only shows this one. To make it an error, name this class.
-    """
-
-
-def warn_leniently(message: str, category: type[Warning], filename: str, line: int) -> None:
-    """Issue a warning that only a filter for *category* itself turns into an error.
-
-    Correct tests that were written for 0.6.0 can cause such a warning, and must still pass with ``-W error``.
-    """
-    try:
-        warnings.warn_explicit(message, category, filename, line)
-    except category as warning:
-        if any(action == "error" and named is category for action, _, named, _, _ in warnings.filters):
-            raise
-        warnings.showwarning(warning, category, filename, line)
+PACKAGE_DIRECTORY: Final = str(Path(__file__).parent)
 
 
 @attrs.frozen
@@ -74,8 +41,6 @@ class _Unsimulated:
     """A call that the simulation does not support, with the error that refused it, if any."""
 
     text: str
-    filename: str
-    line: int
     refusal: NotSimulated | None
 
 
@@ -90,7 +55,8 @@ class _Hidden:
         is_stored: whether it is in a future, where code can still receive it.
         work: the job or run, and the step, whose try it has ended.
         parents: the runs that have failed because that run has.
-        excuse: why it only causes a warning.
+        excuse: why a correct test may expect it. It then causes a ``FailedAssertionWarning``.
+        is_read: whether the test has read that failure, and so has judged it itself.
     """
 
     error: BaseException
@@ -100,12 +66,14 @@ class _Hidden:
     work: tuple[object, str | None] | None = None
     parents: list[object] = attrs.Factory(list)
     excuse: str = ""
+    is_read: bool = False
 
 
 class HiddenErrors:
-    """The hidden errors of one run, in the order in which they happened."""
+    """The hidden errors of one run, in the order in which they happened. The test expects the warnings *allowed*."""
 
-    def __init__(self) -> None:
+    def __init__(self, allowed: Sequence[type[UserWarning]]) -> None:
+        self._allowed = allowed
         self.entries: Final[list[_Hidden]] = []
         self.unsimulated: Final[list[_Unsimulated]] = []
         self.calling_lines: Callable[[], tuple[SourceLine, ...] | None] = lambda: None
@@ -114,36 +82,40 @@ class HiddenErrors:
         return next((entry for entry in reversed(self.entries) if entry.error is error), None)
 
     def warn(self, text: str, refusal: NotSimulated | None = None) -> None:
-        """Issue a ``NotSimulatedWarning`` for the calling line, if the test passes."""
+        """Raise a ``NotSimulatedWarning`` for the calling line, if the test passes."""
         call = current_call.get()  # It has the user's lines if the node itself refuses a call.
         lines = self.calling_lines() or (() if call is None else call.stack)
-        filename, line = lines[-1][:2] if lines else ("<unknown>", 0)
-        self.unsimulated.append(_Unsimulated(text, filename, line, refusal))
+        self.unsimulated.append(
+            _Unsimulated(f"{text} (at {lines[-1].path}:{lines[-1].number})" if lines else text, refusal)
+        )
 
     def conclude(self, error: BaseException | None) -> None:
-        """Judge the errors after a test has ended with *error*. If it has passed, raise the first, or else warn."""
+        """Judge the errors after a test has ended with *error*. If it has passed, raise the first of them."""
         __tracebackhide__ = True
         if error is not None:
             self.annotate(error)
             self.entries.clear()
             self.unsimulated.clear()
         calls, self.unsimulated[:] = list(self.unsimulated), []
-        entries, self.entries[:] = list(self.entries), []
+        entries, self.entries[:] = [entry for entry in self.entries if not entry.is_read], []
         for entry in entries:
             if not entry.excuse:
                 entry.error.add_note(f"{entry.process.name} raised this error {entry.place}.")
                 raise entry.error
-        for message, filename, line in dict.fromkeys(map(_warning_for, entries)):
-            warn = warn_leniently if SERVER_WARNING in message else warnings.warn_explicit
-            warn(message, FailedAssertionWarning, filename, line)
-        for message, filename, line in dict.fromkeys((call.text, call.filename, call.line) for call in calls):
-            warn_leniently(message, NotSimulatedWarning, filename, line)
+        for entry in entries:
+            place = "a server" if entry.work is None else "a job or task"
+            failure = FailedAssertionWarning(f"an assertion failed in {place}, but {entry.excuse}")
+            if is_enforced(failure, self._allowed):
+                raise failure from entry.error
+        for call in calls:
+            if is_enforced(skipped := NotSimulatedWarning(call.text), self._allowed):
+                raise skipped from call.refusal
 
     def annotate(self, error: BaseException) -> None:
         """Add the first hidden error to *error*, which has failed the test and may be its consequence."""
         self.entries[:] = [entry for entry in self.entries if entry not in map(self.find, _with_causes(error))]
         self.unsimulated[:] = [call for call in self.unsimulated if call.refusal not in _with_causes(error)]
-        notes = [f"Before that, at {call.filename}:{call.line}: {call.text}" for call in self.unsimulated[:1]]
+        notes = [f"Before that: {call.text}" for call in self.unsimulated[:1]]
         if (entry := next((entry for entry in self.entries if not entry.excuse), None)) is not None:
             traceback = "".join(format_exception(entry.error, limit=-3, chain=False))
             notes.append(f"Before that, {entry.process.name} raised an error {entry.place}:\n{traceback}")
@@ -158,6 +130,7 @@ class ProcessErrors:
     Args:
         note: adds a row to the timeline.
         is_test: whether the process is the test itself.
+        is_served: whether the process is an application of ``cluster.serve``.
         uses_sockets: returns whether the process has opened a socket.
     """
 
@@ -168,12 +141,14 @@ class ProcessErrors:
         note: Callable[[str], None],
         *,
         is_test: bool,
+        is_served: bool,
         uses_sockets: Callable[[], bool],
     ) -> None:
         self.name: Final = name
         self._errors = errors
         self._note = note
         self._is_test = is_test
+        self._is_served = is_served
         self._uses_sockets = uses_sockets
 
     @property
@@ -182,8 +157,8 @@ class ProcessErrors:
         return self._is_test and not is_serving.get()
 
     def on_unsimulated(self, text: str, refusal: NotSimulated | None) -> None:
-        """Note a call that is not simulated. It causes a warning, unless *refusal* reaches the test."""
-        if not (_is_terminating() or self._may_inspect):
+        """Note a call that is not simulated. It fails the test, unless *refusal* reaches the test's own code."""
+        if not (_is_terminating() or self._may_inspect or (refusal is not None and _is_importing_library())):
             text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
             self._errors.warn(text, refusal)
 
@@ -228,7 +203,9 @@ class ProcessErrors:
 
     def on_try(self, work: object, step: str | None, error: BaseException | None) -> None:
         if error is None:
-            self._excuse(lambda entry: entry.work == (work, step), "a retry succeeded")
+            for entry in self._entries_of_work():
+                if entry.work == (work, step):
+                    entry.excuse = entry.excuse or "a retry succeeded"
             return
         for each in _with_causes(error):
             if _is_assertion(each):
@@ -240,14 +217,13 @@ class ProcessErrors:
                         entry.parents.append(work)
 
     def on_failure_read(self, work: object) -> None:
-        self._excuse(
-            lambda entry: entry.work is not None and work in (entry.work[0], *entry.parents),
-            "the test read the failure",
-        )
+        for entry in self._entries_of_work():
+            if entry.work is not None and work in (entry.work[0], *entry.parents):
+                entry.excuse = entry.excuse or "the application read the failure"
+                entry.is_read |= not (self._is_served or is_serving.get())
 
-    def _excuse(self, matches: Callable[[_Hidden], bool], excuse: str) -> None:
-        for entry in () if _is_terminating() else filter(matches, self._errors.entries):
-            entry.excuse = entry.excuse or excuse
+    def _entries_of_work(self) -> list[_Hidden]:
+        return [] if _is_terminating() else [entry for entry in self._errors.entries if entry.work is not None]
 
     # ------------------------------------------------------------------ logging and cleanup code
 
@@ -314,6 +290,16 @@ def _is_terminating() -> bool:
     return current.thread is not None and current.thread.terminating
 
 
+def _is_importing_library() -> bool:
+    """Return whether the caller is a library that probes the system during its import, as urllib3 does for IPv6."""
+    for frame in reversed(extract_stack()):
+        if not (is_library_file(frame.filename) or frame.filename.startswith(PACKAGE_DIRECTORY)):
+            return False
+        if frame.name == "<module>":
+            return True
+    return False
+
+
 def _is_harmless_disconnect(error: BaseException) -> bool:
     """Return whether *error* is from a broken connection, and has ended only a server's handler or a library's task."""
     if _is_assertion(error) or not any(map(_is_disconnect, _with_causes(error))):
@@ -350,16 +336,3 @@ def _failures_in(error: BaseException) -> Iterator[BaseException]:
             yield from _failures_in(each)
     elif _is_assertion(error) or (isinstance(error, Exception) and not isinstance(error, EXPECTED_ERRORS)):
         yield error
-
-
-def raised_at(error: BaseException) -> tuple[str, int]:
-    """Return the file and line that raised *error*, in the user's code if possible."""
-    frames = extract_tb(error.__traceback__)
-    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
-    return (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
-
-
-def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
-    """Return the text, file and line of the warning. The text is the same in each run, so pytest shows it once."""
-    text = SERVER_WARNING if entry.work is None else "an assertion failed in a job or task"
-    return f"{text}, but {entry.excuse}", *raised_at(entry.error)

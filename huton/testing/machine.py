@@ -35,6 +35,7 @@ from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import explain_example, new_example_log
 from huton.testing.search.progress import progress_of_examples
 from huton.testing.search.seed_search import FailedRun
+from huton.testing.verdicts import Allowed, parse_allowed
 
 __all__ = ["ClusterMachine"]
 
@@ -68,19 +69,23 @@ class ClusterMachine(RuleBasedStateMachine):
         nodes: the number of members.
         seed: seeds all randomness that the steps do not determine.
         fault_kinds: the kinds of fault that the built-in rules inject, like ``faults`` of ``simulate``.
+        allow: the warnings that must not fail the test, as for ``simulate``.
         cluster: the simulated cluster.
     """
 
     nodes: ClassVar[int] = 3
     seed: ClassVar[int] = 1
     fault_kinds: ClassVar[str] = "all"
+    allow: ClassVar[Allowed] = ()
     cluster: SyncCluster
 
     def __init__(self) -> None:
         super().__init__()
         self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
         self._exit_stack = ExitStack()
-        cluster = drive_cluster(self.seed, nodes=self.nodes, event_log=new_example_log())
+        cluster = drive_cluster(
+            self.seed, nodes=self.nodes, event_log=new_example_log(), allowed=parse_allowed(self.allow)
+        )
         self.cluster = cluster.__enter__()
         self._exit_stack.push(self._report_run)
         self._exit_stack.push(cluster)

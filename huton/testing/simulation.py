@@ -181,6 +181,7 @@ class UserProcess:
             program.name,
             lambda text: simulation.event_log.record(simulation.world.now, "note", program.name, text),
             is_test=main is not None or host == TEST_HOST,
+            is_served=program.is_server,
             uses_sockets=lambda: self.sockets.is_used,
         )
         self._locals: dict[object, Any] = {}
@@ -320,6 +321,7 @@ class Simulation:
         faults: the faults to inject during the *fault_window_s* seconds after the first program starts.
         limit: the time limit of the run, in virtual seconds.
         event_log: records the events of the run.
+        allowed: the warnings that do not fail the run.
 
     Attributes:
         checks: called after each step of a program.
@@ -335,6 +337,7 @@ class Simulation:
         fault_window_s: float | None = 0,
         limit: float = 3600,
         event_log: ProgramEventLog | None = None,
+        allowed: Sequence[type[UserWarning]] = (),
     ) -> None:
         self.seed: Final = seed
         self.event_log: Final = event_log or ProgramEventLog()
@@ -348,7 +351,7 @@ class Simulation:
         self.checks: Final[list[Callable[[], None]]] = []
         self.cleanup: Final = ExitStack()
         self.cleanup.enter_context(watch_logs())
-        self.hidden_errors: Final = HiddenErrors()
+        self.hidden_errors: Final = HiddenErrors(allowed)
         self.time_limit_s: Final = limit
         self._processes: list[UserProcess] = []
         self._dead: list[UserProcess] = []

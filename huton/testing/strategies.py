@@ -27,6 +27,7 @@ from huton.testing.search.failure_report import explain_example, new_example_log
 from huton.testing.search.progress import progress_of_examples
 from huton.testing.search.seed_search import SeedSearch
 from huton.testing.search.under_hypothesis import hypothesis_context, use_context
+from huton.testing.verdicts import Allowed, IneffectiveFaultsWarning, parse_allowed
 
 __all__ = ["Run", "runs"]
 
@@ -76,7 +77,8 @@ class Run:
         if failure is not None:
             explain_example(failure, name)
             raise failure.error
-        progress = progress_of_examples(name, needs_effect=True, has_default_faults=search.has_default_faults)
+        needs_effect = IneffectiveFaultsWarning not in search.allowed
+        progress = progress_of_examples(name, needs_effect=needs_effect, has_default_faults=search.has_default_faults)
         progress.expect(1, 0, () if search.has_default_faults and event_log.has_own_faults else search.fault_kinds)
         progress.add_run(event_log)
 
@@ -87,11 +89,14 @@ def runs(
     lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
+    allow: Allowed = (),
 ) -> st.SearchStrategy[Run]:
     """Return a strategy for runs, which shrinks toward fewer faults. The arguments are as for ``simulate``."""
     lasting = None if lasting is None else to_seconds(lasting)
     kinds = () if lasting == 0 else parse_fault_kinds("all" if faults is None else faults)
-    search = SeedSearch(_noop, kinds, lasting, nodes, loop, 600, has_default_faults=faults is None)
+    search = SeedSearch(
+        _noop, kinds, lasting, nodes, loop, 600, has_default_faults=faults is None, allowed=parse_allowed(allow)
+    )
 
     @st.composite
     def draw_run(draw: st.DrawFn) -> Run:

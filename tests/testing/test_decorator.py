@@ -99,6 +99,7 @@ async def coroutine(cluster) -> None:
 MISUSES = {
     "seeds: expected": lambda: simulate(seeds="ten"),
     "faults: expected": lambda: simulate(faults=["crash"]),
+    "allow: expected": lambda: simulate(allow="NotSimulatedWarning"),
     "nodes: expected": lambda: simulate(nodes="3"),
     "limit: expected": lambda: simulate(limit=None),
     r"as in @simulate\(seeds=10\), got 10": lambda: simulate(10),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import runpy
 import select
 import selectors
 import socket
@@ -22,6 +23,7 @@ import trio
 import huton
 from huton.tasks import StepFailed, TaskFailed, Tasks
 from huton.testing import FailedAssertionWarning, NotSimulatedWarning, TestFailed, open_cluster, simulate
+from huton.testing.search import failure_report
 from huton.testing.search.seed_search import SeedSearch
 
 pytestmark = pytest.mark.slow
@@ -191,8 +193,8 @@ outcomes = pytest.mark.parametrize(
     ("kind", "failures", "reads", "expected"),
     [
         (AssertionError, 9, False, failing),
-        (AssertionError, 9, True, lambda: pytest.warns(FailedAssertionWarning, match="the test read")),
-        (AssertionError, 1, False, lambda: pytest.warns(FailedAssertionWarning, match="a retry succeeded")),
+        (AssertionError, 9, True, nullcontext),
+        (AssertionError, 1, False, lambda: pytest.raises(FailedAssertionWarning, match="a retry succeeded")),
         (KeyError, 9, False, nullcontext),
     ],
 )
@@ -272,19 +274,30 @@ def test_failure_of_the_run_without_faults_counts():
     assert (failure.seed, str(failure.error)) == (0, "planted")
 
 
-def test_test_that_expects_a_fault_only_warns():
-    @simulate(seeds=[1], faults="crash")
-    def test(cluster):
-        starts = []
-        cluster.start(lambda node: (starts.append(1), node.bucket("b").set("key", b"")), on="n1").wait()
-        assert len(starts) > 1
+def expects_a_crash(cluster):
+    starts = []
+    cluster.start(lambda node: (starts.append(1), node.bucket("b").set("key", b"")), on="n1").wait()
+    assert len(starts) > 1
 
-    with pytest.warns(FailedAssertionWarning, match="raised AssertionError without them"):
+
+def test_test_that_needs_a_fault_must_allow_that(monkeypatch):
+    simulate(seeds=[1], faults="crash", allow=FailedAssertionWarning)(expects_a_crash)()
+
+    monkeypatch.setattr(failure_report, "check_reproducible", lambda *args: "")
+    test = simulate(seeds=[1], faults="crash")(expects_a_crash)
+    with pytest.raises(
+        FailedAssertionWarning, match=r"(?s)raised AssertionError without them.*HUTON_SEED=0: "
+    ) as caught:
+        test()
+    assert isinstance(caught.value.__cause__, AssertionError)
+
+    monkeypatch.setenv("HUTON_SEED", "0:")
+    with pytest.raises(AssertionError, match="1 > 1"):
         test()
 
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
-def test_assertion_that_a_handler_of_the_test_catches_only_warns(loop):
+def test_assertion_that_a_handler_of_the_test_catches_fails(loop):
     async def handle(stream, writer=None):
         logged(AssertionError)
         if writer is not None:
@@ -303,8 +316,8 @@ def test_assertion_that_a_handler_of_the_test_catches_only_warns(loop):
                 await reader.read()
                 writer.close()
 
-    with pytest.warns(FailedAssertionWarning, match="in a server, but its own code caught it"):
-        assert SeedSearch(test, (), None, 1, loop, 600).find_first_failure([1]) is None
+    error = SeedSearch(test, (), None, 1, loop, 600).find_first_failure([1]).error
+    assert repr(error) == "FailedAssertionWarning('an assertion failed in a server, but its own code caught it')"
 
 
 def test_assertion_that_a_server_library_catches_fails_the_test():
@@ -342,33 +355,73 @@ def retried(node):
 
 
 @pytest.mark.parametrize("program", [caught, retried])
-def test_refusal_that_ends_no_program_warns_with_its_line(program):
-    with pytest.warns(NotSimulatedWarning, match="a subprocess") as caught_warnings, open_cluster(nodes=1) as cluster:
+def test_refusal_that_ends_no_program_fails_with_its_line(program):
+    place = rf"a subprocess.*test_hidden_errors.py:{refused.__code__.co_firstlineno + 1}\)"
+    with pytest.raises(NotSimulatedWarning, match=place), open_cluster(nodes=1) as cluster:
         cluster.start(program).wait()
-    assert [(each.filename, each.lineno) for each in caught_warnings] == [
-        (__file__, refused.__code__.co_firstlineno + 1)
-    ]
 
 
-@pytest.mark.parametrize("category", [Warning, NotSimulatedWarning])
-def test_only_a_filter_for_its_class_makes_the_warning_an_error(category):
-    """Tests that passed on 0.6.0 with ``-W error`` still do."""
+@pytest.mark.parametrize(
+    ("filter", "allow", "outcome"),
+    [
+        (("default", "", Warning), (), "raised"),
+        (("ignore", "", Warning), (), "raised"),
+        (("error", "", NotSimulatedWarning), (), "raised"),
+        (("ignore", "", FailedAssertionWarning), FailedAssertionWarning, "raised"),
+        (("ignore", "another text", NotSimulatedWarning), (), "raised"),
+        (("ignore", "", NotSimulatedWarning), (), "silent"),
+        (("ignore", "NotSimulated was caught", Warning), (), "silent"),
+        (("default", "", NotSimulatedWarning), (), "shown"),
+        (("error", "", NotSimulatedWarning), NotSimulatedWarning, "silent"),
+        (("error", "", Warning), [FailedAssertionWarning, NotSimulatedWarning], "silent"),
+    ],
+)
+def test_only_the_option_or_a_specific_filter_permits_a_warning(filter, allow, outcome):
     with warnings.catch_warnings(record=True) as shown:
         warnings.resetwarnings()
-        warnings.simplefilter("error", category)
-        with nullcontext() if category is Warning else pytest.raises(category), open_cluster(nodes=1) as cluster:
+        warnings.filterwarnings(*filter)
+        expected = pytest.raises(NotSimulatedWarning, match="pass allow=") if outcome == "raised" else nullcontext()
+        with expected, open_cluster(nodes=1, allow=allow) as cluster:
             cluster.start(caught).wait()
-    assert [each.category for each in shown] == [NotSimulatedWarning] * (category is Warning)
+    assert [each.category for each in shown] == [NotSimulatedWarning] * (outcome == "shown")
 
 
-def test_refusal_of_a_node_warns_with_the_line_of_the_caller():
+@pytest.mark.parametrize("directory", ["site-packages", "project"])
+def test_only_a_library_may_probe_the_system_during_its_import(directory, tmp_path):
+    """urllib3 does that, in whichever run first imports it."""
+    (module := tmp_path / directory / "probing.py").parent.mkdir()
+    module.write_text("import socket\ntry:\n    socket.socket(socket.AF_INET6)\nexcept Exception:\n    pass\n")
+    expected = pytest.raises(NotSimulatedWarning, match="a socket") if directory == "project" else nullcontext()
+    with expected, open_cluster(nodes=1) as cluster:
+        cluster.start_main(runpy.run_path, str(module)).wait()
+
+
+def test_failure_that_only_the_application_reads_fails_the_test():
+    def create_app():
+        def app(environ, start_response):
+            with huton.sync.open("data") as node:
+                jobs = node.queue("jobs", tries=1)
+                jobs.put(b"job")
+                jobs.work(lambda job: fail(AssertionError), burst=True)
+                start_response("200 OK", [])
+                return [b"%d" % len(jobs.dead())]
+
+        return app
+
+    with pytest.raises(FailedAssertionWarning, match="the application read"), open_cluster(nodes=1) as cluster:
+        assert cluster.serve(create_app).get("/").text == "1"
+
+
+def test_refusal_of_a_node_fails_with_the_line_of_the_caller():
     def program(node):
         with suppress(Exception):
             node.metrics()
 
-    with pytest.warns(NotSimulatedWarning, match="no metrics") as caught_warnings, open_cluster(nodes=1) as cluster:
+    with (
+        pytest.raises(NotSimulatedWarning, match=r"no metrics.*test_hidden_errors\.py"),
+        open_cluster(nodes=1) as cluster,
+    ):
         cluster.start(program).wait()
-    assert [each.filename for each in caught_warnings] == [__file__]
 
 
 def test_failure_names_an_earlier_refusal():
@@ -377,7 +430,7 @@ def test_failure_names_an_earlier_refusal():
         fail(AssertionError)
 
 
-def test_refusal_that_the_test_receives_does_not_warn():
+def test_refusal_that_the_test_receives_passes():
     with open_cluster(nodes=1) as cluster, pytest.raises(huton.testing.NotSimulated):
         cluster.start(refused).wait()
     simulate(seeds=1, faults="", nodes=1)(lambda cluster: caught(None))()
@@ -402,20 +455,20 @@ async def with_trio(fd):
 
 
 @pytest.mark.parametrize("wait", [with_select, with_selector, with_asyncio, with_trio])
-def test_waiting_for_the_descriptor_of_a_real_connection_warns(wait):
+def test_waiting_for_the_descriptor_of_a_real_connection_fails(wait):
     """A driver that is written in C gives Python only the descriptor."""
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sock:
-        with pytest.warns(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
+        with pytest.raises(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
             cluster.start_main(wait, sock.fileno(), loop="trio" if wait is with_trio else "asyncio").wait()
         assert sock.getpeername() == server.getsockname()
 
 
-def test_connect_of_a_known_driver_warns_unless_it_is_a_stub(monkeypatch):
+def test_connect_of_a_known_driver_fails_unless_it_is_a_stub(monkeypatch):
     driver = ModuleType("psycopg2")
     exec("def connect(dsn): return dsn", vars(driver))
     real = driver.connect
     monkeypatch.setitem(sys.modules, "psycopg2", driver)
-    with pytest.warns(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
+    with pytest.raises(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
         assert cluster.start_main(lambda: driver.connect("shop")).wait() == {"n1": "shop"}
     assert driver.connect is real
 

@@ -45,7 +45,8 @@ def explain_failure(
     *search* holds the test and its settings.
     """
     ids = ",".join(fault.id for fault in failure.faults)
-    seed_setting = f"{failure.seed}:{ids}" if len(failure.faults) < failure.total_faults else str(failure.seed)
+    is_whole = len(failure.faults) == failure.total_faults and failure.seed != 0  # The first run of a search has none.
+    seed_setting = str(failure.seed) if is_whole else f"{failure.seed}:{ids}"
     test_id = current_test_id(search.test)
     # Only a recorded run can tell what became of an unanswered write.
     recorded = search.rerun(failure, Recording())

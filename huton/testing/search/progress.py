@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import sys
 import time
-import warnings
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
 
-from huton._util.public import public
 from huton._util.pytest_session import SUMMARY_PROPERTY, after_test, running_items
 from huton.sim.fault_kinds import Fault
 from huton.testing.calls import SourceLine
 from huton.testing.clock_faults import CLOCK_SKEW
 from huton.testing.event_log import DISTURBANCES, ProgramEventLog
 from huton.testing.simulation import TestFailed
+from huton.testing.verdicts import IneffectiveFaultsWarning, is_enforced
 
 PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
@@ -27,11 +26,6 @@ FULL_SEARCH_RUNS_MIN: Final = 50
 
 LINES_MAX: Final = 20
 """The summary names at most this many lines that got no fault."""
-
-
-@public("huton.testing")
-class IneffectiveFaultsWarning(UserWarning):
-    """A simulated test asked for faults and passed, but no fault affected a call in any of its runs."""
 
 
 class SearchProgress:
@@ -101,10 +95,11 @@ class SearchProgress:
             self.finish()
 
     def finish(self) -> None:
-        """Report the statistics after all runs have passed, and warn if the faults had no effect.
+        """Report the statistics after all runs have passed.
 
         Raises:
             TestFailed: a condition of ``cluster.sometimes`` held in no run.
+            IneffectiveFaultsWarning: no fault has reached the programs.
         """
         __tracebackhide__ = True
         summary = f"{self._runs} {'run' if self._runs == 1 else 'runs'} passed"
@@ -131,13 +126,13 @@ class SearchProgress:
         else:
             _show(f"{self._name}: {summary}")
         if self._has_tested_nothing():
-            warnings.warn(
-                f"{self._name} passed, but in none of its {self._runs} runs did a call fail, time out, get retried or "
-                "get interrupted, so its error handling is untested. Check that the test waits for its programs, and "
-                "that they call huton (within `lasting`, if that is set); or use more seeds or kinds of fault",
-                IneffectiveFaultsWarning,
-                stacklevel=2,
+            verdict = IneffectiveFaultsWarning(
+                f"{self._name} passed, but in none of its {self._runs} runs did a fault reach a call, so it has tested "
+                "no failure. Check that the test waits for its programs, and that they call huton (within `lasting`, "
+                'if that is set). If it needs no faults, pass faults=""'
             )
+            if is_enforced(verdict, ()):
+                raise verdict
 
     def _has_tested_nothing(self) -> bool:
         """Return whether no fault has reached the programs, and chance cannot explain that."""

@@ -19,12 +19,12 @@ from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
-from huton.testing.hidden_errors import FailedAssertionWarning, raised_at, warn_leniently
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.comparison import first_difference
 from huton.testing.search.progress import SearchProgress
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
+from huton.testing.verdicts import FailedAssertionWarning, is_enforced
 
 SHRINK_BUDGET_S: Final = 8.0
 """CPU seconds to spend on minimizing the faults of a failed run."""
@@ -58,6 +58,7 @@ class SeedSearch:
 
     Attributes:
         has_default_faults: whether the test has not asked for *fault_kinds*, so that faults of its own replace them.
+        allowed: the warnings that do not fail the test.
     """
 
     test: Callable[..., Any]
@@ -68,6 +69,7 @@ class SeedSearch:
     limit: float
     twice: bool = False
     has_default_faults: bool = False
+    allowed: tuple[type[UserWarning], ...] = ()
 
     def find_first_failure(
         self,
@@ -122,14 +124,20 @@ class SeedSearch:
                     self._check_second_run(seed, chosen, event_log)
                 if progress is not None:
                     progress.add_run(event_log)
-        if faultless is not None:
-            warn_leniently(
-                f"the test passed with its faults, but raised {type(faultless.error).__name__} without them. Unless it "
-                "expects a fault, set HUTON_SEED=0: (with the colon) to see that failure",
-                FailedAssertionWarning,
-                *raised_at(faultless.error),
-            )
-        return None
+        return None if faultless is None else self._judge_faultless(faultless)
+
+    def _judge_faultless(self, failure: FailedRun) -> FailedRun | None:
+        """Return the failure of a test that has passed with its faults, but has had *failure* without them."""
+        error = failure.error
+        if isinstance(error, Warning):
+            return failure
+        if type(error).__name__ == "UnsatisfiedAssumption":  # The test tells Hypothesis that it needs a fault.
+            return None
+        verdict = FailedAssertionWarning(
+            f"the test passed with its faults, but raised {type(error).__name__} without them"
+        )
+        verdict.__cause__ = error
+        return attrs.evolve(failure, error=verdict) if is_enforced(verdict, self.allowed) else None
 
     def _check_second_run(self, seed: int, faults: tuple[Fault, ...], first: ProgramEventLog) -> None:
         """Repeat the run that passed with the log *first*, and raise ``TestFailed`` if it differs."""
@@ -187,6 +195,7 @@ class SeedSearch:
             fault_window_s=self.fault_window_s,
             limit=self.limit,
             event_log=event_log,
+            allowed=self.allowed,
         )
 
         async def main(process: UserProcess) -> None:

@@ -88,7 +88,9 @@ async def leaves_a_job(node):
 
 @pytest.mark.parametrize("program", [leaves_a_thread, leaves_a_job])
 @pytest.mark.parametrize(("within", "limit"), [(5, 3600), (60, 20)])
-def test_thread_that_outlasts_the_wait_only_warns(program, within, limit):
+def test_thread_that_outlasts_the_wait_fails_the_test_at_its_end(program, within, limit, monkeypatch):
+    monkeypatch.setattr("huton.testing.decorator.explain_failure", lambda *args, **kwargs: "")
+
     @simulate(seeds=1, faults="", nodes=1, loop="asyncio", limit=limit)
     async def test(cluster):
         handle = cluster.start(program)
@@ -96,9 +98,8 @@ def test_thread_that_outlasts_the_wait_only_warns(program, within, limit):
         assert handle.done
         assert await handle.wait(within) == {"n1": "result"}
 
-    with pytest.warns(NotSimulatedWarning, match="stopped waiting for its threads") as caught:
+    with pytest.raises(NotSimulatedWarning, match=r"stopped waiting for its threads.*test_programs\.py"):
         test()
-    assert [each.filename for each in caught] == [__file__]
 
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
@@ -119,7 +120,7 @@ def test_signal_is_refused_only_if_it_would_end_the_runner(send):
     received = []
     previous = signal.signal(signal.SIGUSR1, lambda number, frame: received.append(number))
     try:
-        with pytest.warns(NotSimulatedWarning, match="runner gets the signal"), open_cluster(nodes=1) as cluster:
+        with pytest.raises(NotSimulatedWarning, match="runner gets the signal"), open_cluster(nodes=1) as cluster:
             cluster.start_main(lambda: (send(signal.SIGUSR1), send(signal.SIGCONT), send(0))).wait()
         assert received == [signal.SIGUSR1]
         signal.signal(signal.SIGUSR1, signal.SIG_DFL)

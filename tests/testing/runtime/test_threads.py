@@ -193,7 +193,7 @@ def test_program_may_connect_and_open_its_directory_repeatedly() -> None:
         with pytest.raises(NotSimulated, match="only one cluster"):
             huton.sync.open("other")
 
-    with pytest.warns(NotSimulatedWarning, match="only one cluster"), open_cluster() as cluster:
+    with pytest.raises(NotSimulatedWarning, match="only one cluster"), open_cluster() as cluster:
         cluster.start_main(main, on="n2")
         cluster.finished()
         assert cluster.bucket("a").get("n") == b"3"

@@ -9,7 +9,7 @@ import pickle
 import re
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import combinations
 from pathlib import Path
 from typing import Any
@@ -239,13 +239,46 @@ def test_passing_search_reports_its_statistics_and_progress(request, monkeypatch
     assert request.node.user_properties.pop()[1].startswith("3 runs passed; faults affected a call in 3 (")
 
 
-def test_search_whose_faults_affect_no_call_warns() -> None:
-    @simulate(seeds=2, faults="all")
-    def does_not_wait(cluster: SyncCluster) -> None:
-        cluster.start(blocking)
+def does_not_wait(cluster: SyncCluster) -> None:
+    cluster.start(blocking)
 
-    with pytest.warns(IneffectiveFaultsWarning, match="does_not_wait passed, but in none of its 2 runs"):
-        does_not_wait()
+
+def calls_nothing(cluster: SyncCluster) -> None:
+    cluster.start_main(int).wait()
+
+
+def calls_huton(cluster: SyncCluster) -> None:
+    cluster.start(blocking).wait()
+
+
+@pytest.mark.parametrize(
+    ("test", "options", "fails"),
+    [
+        (does_not_wait, {}, True),
+        (does_not_wait, {"faults": "clock_skew"}, True),
+        (does_not_wait, {"faults": ""}, False),
+        (does_not_wait, {"lasting": 0}, False),
+        (does_not_wait, {"seeds": [1, 2]}, False),
+        (does_not_wait, {"allow": IneffectiveFaultsWarning}, False),
+        (calls_nothing, {"faults": "crash"}, True),
+        (calls_nothing, {"faults": "clock_skew"}, False),
+        (calls_nothing, {}, False),
+        (lambda cluster: cluster.bucket("a").get("b"), {"faults": "all"}, False),
+        # These programs have no connection, which a short search cannot tell from bad luck.
+        (calls_huton, {"faults": "slow_service"}, False),
+        pytest.param(calls_huton, {"faults": "slow_service", "seeds": 50}, True, marks=pytest.mark.slow),
+        # These faults reach the calls, and only delay them.
+        pytest.param(calls_huton, {"faults": "slow_disk", "seeds": 50}, False, marks=pytest.mark.slow),
+    ],
+)
+def test_full_search_fails_if_no_fault_reaches_its_programs(test: Any, options: dict[str, Any], fails: bool) -> None:
+    with pytest.raises(IneffectiveFaultsWarning, match="passed, but in none of its") if fails else nullcontext():
+        simulate(**{"seeds": 2, "nodes": 1, **options})(test)()
+
+
+def test_single_seed_needs_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HUTON_SEED", "1")
+    simulate(does_not_wait)()
 
 
 # ------------------------------------------------------------------ handles
