@@ -41,6 +41,7 @@ from huton.testing.calls import Call, SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.simulation import UserProcess
+from huton.testing.transaction_recorder import transaction_replacements
 
 import_late(*SYNC_MODULES)  # During a simulation, the modules would get simulated locks.
 
@@ -134,6 +135,7 @@ def _replacements() -> Iterator[tuple[object, str, object]]:
                 yield cls, name, _recorded_method(value, name)
     for name in ("commit", "acommit"):  # These replace the transactions of tasks.
         yield SpeculativeTransaction, name, _recorded_method(vars(SpeculativeTransaction)[name], name)
+    yield from transaction_replacements()
     initialize = LoopCall.__init__
 
     def pass_on_current_call(self: LoopCall[Any], function: Callable[[], Awaitable[Any]], wake: Any) -> None:

@@ -58,6 +58,21 @@ class Connection(NamedTuple):
 
 
 @attrs.define(eq=False)
+class TransactionTry:
+    """One block of ``transaction``, or one call of the function of ``transact``.
+
+    Attributes:
+        calls: the calls that belong to it, and whether each of them writes.
+        may_commit: whether its writes were submitted, and have not been rejected.
+        conflict: the time and the text of the conflict that ``transact`` has caught.
+    """
+
+    calls: dict[Call, bool] = attrs.Factory(dict)
+    may_commit: bool = False
+    conflict: tuple[int, str] | None = None
+
+
+@attrs.define(eq=False)
 class Call:
     """One call of a public method, such as ``Bucket.get``, or one step on a TCP connection.
 
@@ -81,6 +96,7 @@ class Call:
         on_write: called with each encoded command that the call submits.
         connection: set for a handshake or a request over TCP. A request counts as a write.
         peer: the host to which the call connects or sends, or "".
+        tries: those of the transaction that the call has begun, if any.
     """
 
     program: str
@@ -105,6 +121,7 @@ class Call:
     on_write: Callable[[bytes], object] | None = None
     connection: Connection | None = None
     peer: str = ""
+    tries: list[TransactionTry] = attrs.Factory(list)
 
     @property
     def site(self) -> object:

@@ -164,8 +164,9 @@ def simulate(
                 _bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice, faults is None, allowed
             )
             drawn = drawn_arguments({**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs})
+            example_seed = seed if not listed and isinstance(seed := drawn.get("seed"), int) else None
             with highest_targets():
-                failure = _find_failure(search, listed or partial(choose_seeds, drawn, count))
+                failure = _find_failure(search, listed or partial(choose_seeds, drawn, count), example_seed)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 
@@ -248,7 +249,9 @@ def _is_misuse(error: BaseException) -> bool:
     return isinstance(error, InvalidRequest) and modules[-1].startswith("huton.testing.")
 
 
-def _find_failure(search: SeedSearch, seeds: Sequence[int] | Callable[[int], Sequence[int]]) -> FailedRun | None:
+def _find_failure(
+    search: SeedSearch, seeds: Sequence[int] | Callable[[int], Sequence[int]], example_seed: int | None
+) -> FailedRun | None:
     """Run the test with each seed. Return the first failure, minimized and explained, or None."""
     __tracebackhide__ = True
     setting = os.environ.get(SEED_VARIABLE, "")
@@ -280,7 +283,13 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int] | Callable[[int], Seq
         if only is None:
             failure = search.shrink(failure)
         failure.error.add_note(
-            explain_failure(failure, search, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE)
+            explain_failure(
+                failure,
+                search,
+                seed_variable=SEED_VARIABLE,
+                event_log_variable=EVENT_LOG_VARIABLE,
+                example_seed=None if setting else example_seed,
+            )
         )
     return failure
 

@@ -70,5 +70,5 @@ def test_the_report_shows_each_call_once() -> None:
         "bucket('app').as_dict('ada').set('born', 1815) -> True",
         "bucket('app').as_deque('log').values() -> ok",
         "next(iterator) -> 2",
-        "transaction.bucket('app').as_set('tags').add('red') -> None",
+        "[transaction 1] transaction.bucket('app').as_set('tags').add('red') -> None",
     ]

@@ -39,10 +39,12 @@ def explain_failure(
     *,
     seed_variable: str,
     event_log_variable: str,
+    example_seed: int | None = None,
 ) -> str:
     """Return the text that explains the failed run *failure*.
 
-    *search* holds the test and its settings.
+    *search* holds the test and its settings. *example_seed* is the argument ``seed`` from Hypothesis, if that has
+    selected the run. Hypothesis prints it, so the report then names no other seed.
     """
     ids = ",".join(fault.id for fault in failure.faults)
     is_whole = len(failure.faults) == failure.total_faults and failure.seed != 0  # The first run of a search has none.
@@ -52,20 +54,26 @@ def explain_failure(
     recorded = search.rerun(failure, Recording())
     shown = recorded or failure
     rows = build_timeline(shown.event_log, shown.world.now)
-    page = None if recorded is None else write_failure_page(recorded, rows, test_id)
+    if example_seed is None:
+        seed_name = f"seed {failure.seed}"
+        reproduction = command_with_variable(seed_variable, seed_setting, f"python -m pytest '{test_id}'")
+    else:
+        seed_name = f"seed={example_seed}"
+        reproduction = f"pass the failing arguments to Hypothesis's @example, and run python -m pytest '{test_id}'"
+    page = None if recorded is None else write_failure_page(recorded, rows, test_id, seed_name)
     return "\n".join(
         (
             "",
             (
-                f"simulated with seed {failure.seed}; {len(failure.faults)} of its {failure.total_faults} "
+                f"simulated with {seed_name}; {len(failure.faults)} of its {failure.total_faults} "
                 "faults are enough to fail"
                 if failure.total_faults
-                else f"simulated with seed {failure.seed}, without any random fault"
+                else f"simulated with {seed_name}, without any random fault"
             ),
             *format_timeline(select_rows(rows, ROWS_MAX)),
             check_reproducible(failure, test_id, {seed_variable: seed_setting}, event_log_variable),
             *([f"to see it: {page}"] if page is not None else []),
-            "to reproduce: " + command_with_variable(seed_variable, seed_setting, f"python -m pytest '{test_id}'"),
+            f"to reproduce: {reproduction}",
         )
     )
 
@@ -104,8 +112,12 @@ def format_timeline(rows: Sequence[TimelineRow]) -> Iterator[str]:
         yield from (f"    {line.path}:{line.number} in {line.function}: {line.code}" for line in source_lines)
 
 
-def write_failure_page(failure: FailedRun, rows: Sequence[TimelineRow], test_id: str) -> Path | None:
+def write_failure_page(
+    failure: FailedRun, rows: Sequence[TimelineRow], test_id: str, seed_name: str = ""
+) -> Path | None:
     """Write an HTML page that shows *failure*, which must have a ``Recording``, and its timeline *rows*.
+
+    *seed_name*, if given, replaces the run's own seed on the page.
 
     Returns:
         The page's path, or None if the page could not be written.
@@ -121,13 +133,19 @@ def write_failure_page(failure: FailedRun, rows: Sequence[TimelineRow], test_id:
         in_user_code=True,
     )
     calls = [
-        {**attrs.asdict(row, recurse=False), "stack": [(str(line), line.code) for line in row.stack]}
+        {
+            **attrs.asdict(row, recurse=False, filter=attrs.filters.exclude("start")),
+            "stack": [(str(line), line.code) for line in row.stack],
+        }
         for row in select_rows(rows, PAGE_ROWS_MAX)
     ]
     name = re.sub(r"\W+", "_", test_id.rpartition("::")[2]).strip("_")
+    data = page_data(recording, failure.world, explanation, calls=calls)
+    if seed_name:
+        data["run"] = str(data["run"]).replace(f"seed {failure.seed}", seed_name, 1)
     try:
         page = Path(tempfile.mkdtemp(prefix="huton-")) / f"{name}.html"
-        page.write_text(render_page(page_data(recording, failure.world, explanation, calls=calls)), encoding="utf-8")
+        page.write_text(render_page(data), encoding="utf-8")
     except OSError:
         return None
     return page

@@ -30,7 +30,12 @@ from huton.testing.event_log import ProgramEventLog
 SLOW_CALL_NS: Final = 500 * MS
 """A call that takes longer is shown in two rows: one for its start, and one for its result."""
 
-TIME: Final = re.compile(r"\b\d+\.\d{3}s\b")
+VARYING: Final = re.compile(
+    r"\b\d+\.\d{3}s\b|\b(ttl=|timeout=|timed out after |_age=|_after=)[\d.]+|^\[transaction .*?\] "
+)
+"""Matches what differs between the repetitions of a loop: times, remaining durations, and the transaction."""
+
+DISCARDED: Final = "this write was discarded"
 
 REQUEST: Final = re.compile(r"request \d+\b")
 """Matches the start of the actor in the rows of a request to a served application."""
@@ -61,6 +66,7 @@ class TimelineRow:
         outcome: the result of a call, or "".
         remarks: facts that the program could not see, and the number of repetitions.
         peer: the host to which the call connects or sends, or "".
+        start: for the result of a call that has two rows, the first one.
     """
 
     at: int
@@ -72,6 +78,7 @@ class TimelineRow:
     outcome: str = ""
     remarks: list[str] = attrs.Factory(list)
     peer: str = ""
+    start: TimelineRow | None = None
 
 
 def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
@@ -87,13 +94,16 @@ def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
             for number, commit in find_commits(recording).items()
         }
         rows += _expiry_rows(recording)
-    split_calls = _split_calls(log)
+    split_calls, transactions = _split_calls(log), _Transactions(log)
+    starts: dict[Call, TimelineRow] = {}
     for at, kind, actor, detail in log.entries:
         if isinstance(detail, Call):
             if kind == "call" or detail in split_calls:
-                rows.append(
-                    _call_row(at, detail, commit_notes, is_start=kind == "call", is_split=detail in split_calls)
-                )
+                row = _call_row(at, detail, commit_notes, is_start=kind == "call", is_split=detail in split_calls)
+                transactions.mark(row, detail)
+                row.start = starts.get(detail)
+                starts[detail] = row
+                rows.append(row)
         elif isinstance(detail, Fault):
             rows += _fault_rows(at, detail, log, end_ns)
         elif kind in ("crashed", "restarted"):
@@ -103,7 +113,45 @@ def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
             text = f"exits and will restart: {detail}" if kind == "ended" else detail
             _, on, member = actor.rpartition(" on ")
             rows.append(TimelineRow(at, "problem" if kind == "ended" else "note", text, actor, member if on else ""))
+    rows += transactions.conflict_rows
     return _collapse_requests(_collapse_repetitions(sorted(rows, key=lambda row: row.at)))
+
+
+class _Transactions:
+    """Numbers the transactions in *log*, except those that huton runs for itself without a conflict.
+
+    Attributes:
+        conflict_rows: a row for each conflict that ``transact`` has caught.
+    """
+
+    def __init__(self, log: ProgramEventLog) -> None:
+        self.conflict_rows: Final[list[TimelineRow]] = []
+        self._labels: dict[Call, str] = {}
+        self._discarded: set[Call] = set()
+        calls = [call for _, kind, _, call in log.entries if kind == "call" and isinstance(call, Call)]
+        owners = [call for call in calls if any(each.calls or each.conflict for each in call.tries)]
+        for number, owner in enumerate(owners, start=1):
+            self._labels[owner] = f"[transaction {number}]"
+            for count, attempt in enumerate(owner.tries, start=1):
+                label = f"[transaction {number}, try {count}]" if len(owner.tries) > 1 else self._labels[owner]
+                self._labels.update(dict.fromkeys(attempt.calls, label))
+                self._discarded.update(
+                    call for call, writes in attempt.calls.items() if writes and not attempt.may_commit
+                )
+                if attempt.conflict is not None:
+                    at, reason = attempt.conflict
+                    row = TimelineRow(
+                        at, "problem", f"{label} conflict: {reason}", owner.actor, owner.member, owner.stack
+                    )
+                    row.remarks += ["huton retries the transaction"] if count < len(owner.tries) else []
+                    self.conflict_rows.append(row)
+
+    def mark(self, row: TimelineRow, call: Call) -> None:
+        """Say in *row* to which transaction its *call* belongs, and whether it has had no effect."""
+        if call in self._labels:
+            row.text = f"{self._labels[call]} {row.text}"
+        if call in self._discarded and row.outcome:
+            row.remarks.append(DISCARDED)
 
 
 def _split_calls(log: ProgramEventLog) -> set[Call]:
@@ -137,7 +185,7 @@ def _call_row(
     if not is_start:
         row.text = f"... {row.text}"
     row.remarks += call.remarks
-    if call.request_errors and not any(name in row.outcome for name in call.request_errors):
+    if call.request_errors and not call.has_crashed and not any(name in row.outcome for name in call.request_errors):
         row.remarks.append(f"huton retried after {', '.join(dict.fromkeys(call.request_errors))}")
     if commit_notes is not None and _missed_reply(call):
         row.remarks.append(commit_notes.get(call.writes[-1], "the write was NOT applied before the run ended"))
@@ -190,30 +238,57 @@ def _expiry_rows(recording: Recording) -> Iterator[TimelineRow]:
 
 
 def _collapse_repetitions(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
-    """Replace the repetitions of a polling loop with a remark. A repetition has the same line, call and result."""
-    kept: list[TimelineRow] = []
-    seen: set[object] = set()
-    # For each program, the repeated rows since its last new row.
-    loops: defaultdict[str, dict[object, TimelineRow]] = defaultdict(dict)
-    repetitions: defaultdict[TimelineRow, list[int]] = defaultdict(list)
+    """Show each call of a polling loop in one row, with a remark. A repetition has the same line, call and result."""
+    # The rows of each program, from one fault to the next.
+    stretches: defaultdict[tuple[str, int], list[TimelineRow]] = defaultdict(list)
+    fault_count = 0
     for row in rows:
-        # Failed attempts count as equal if they have the same first argument, which is usually the key.
-        text = row.text.partition(", ")[0] if row.outcome.startswith("raises") else row.text
-        remarks = [TIME.sub("", remark) for remark in row.remarks]
-        key, loop = (row.actor, row.stack, text, row.outcome, *remarks), loops[row.actor]
-        if key in loop:
-            repetitions[loop[key]].append(row.at)
-            continue
-        kept.append(row)
-        if row.kind == "fault":
-            loops.clear()
-        elif key in seen and row.actor:
-            loop[key] = row
-        else:
-            loop.clear()
-            seen.add(key)
+        fault_count += row.kind == "fault"
+        if row.actor:
+            stretches[row.actor, fault_count].append(row)
+    repetitions: dict[TimelineRow, list[TimelineRow]] = {}
+    for stretch in stretches.values():
+        repetitions |= _find_repetitions(stretch, [_repetition_key(row) for row in stretch])
+    folded = {row for repeated in repetitions.values() for row in repeated}
+    for row in list(repetitions):
+        if row.start in repetitions:  # A slow call needs only the row with its result.
+            row.at, row.text = row.start.at, row.start.text.removesuffix(" ...")
+            folded.add(row.start)
     _add_counts(repetitions)
-    return kept
+    return sorted([row for row in rows if row not in folded], key=lambda row: row.at)
+
+
+def _find_repetitions(rows: Sequence[TimelineRow], keys: Sequence[object]) -> dict[TimelineRow, list[TimelineRow]]:
+    """Return those of *rows* that a loop repeats, each with its repetitions, which have equal *keys*.
+
+    A loop is a stretch without a new row, in which some row occurs twice. It includes its first round if that comes
+    directly before it.
+    """
+    repetitions: dict[TimelineRow, list[TimelineRow]] = {}
+    seen: set[object] = set()
+    begin = floor = 0  # The rows before ``floor`` belong to an earlier loop.
+    for end, key in enumerate([*keys, None]):
+        if key in seen:
+            continue
+        seen.add(key)
+        body = set(keys[begin:end])
+        if len(body) < end - begin:
+            while begin > floor and keys[begin - 1] in body:
+                begin -= 1
+            firsts: dict[object, TimelineRow] = {}
+            for row, each in zip(rows[begin:end], keys[begin:end], strict=True):
+                if (first := firsts.setdefault(each, row)) is not row:
+                    repetitions.setdefault(first, []).append(row)
+            floor = end
+        begin = end + 1
+    return repetitions
+
+
+def _repetition_key(row: TimelineRow) -> object:
+    # Failed attempts count as equal if they have the same first argument, which is usually the key.
+    text = VARYING.sub("", row.text)
+    text = text.partition(", ")[0] if row.outcome.startswith("raises") else text
+    return row.stack, text, *[VARYING.sub("", each) for each in (row.outcome, *row.remarks)]
 
 
 def _collapse_requests(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
@@ -222,28 +297,22 @@ def _collapse_requests(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
     requests: defaultdict[str, list[TimelineRow]] = defaultdict(list)
     for name, row in zip(names, rows, strict=True):
         requests[name].append(row)
-    seen: set[object] = set()
-    loop: dict[object, TimelineRow] = {}
-    is_new, folded = {"": True}, set()
-    repetitions: defaultdict[TimelineRow, list[int]] = defaultdict(list)
+    # The first row of each request, and each row that belongs to none.
+    heads: list[TimelineRow] = []
+    keys: list[object] = []
     for name, row in zip(names, rows, strict=True):
-        if name not in is_new:
-            key = tuple([(each.member, each.stack, each.text, each.outcome, *each.remarks) for each in requests[name]])
-            is_new[name] = key not in seen
-            seen.add(key)
-            if key in loop:
-                folded.add(name)
-                repetitions[loop[key]].append(row.at)
-            loop.setdefault(key, row)
-        if is_new[name]:
-            loop.clear()
+        if not name or row is requests[name][0]:
+            heads.append(row)
+            keys.append(tuple([(each.member, _repetition_key(each)) for each in requests[name]]) if name else row)
+    repetitions = _find_repetitions(heads, keys)
+    repeated = {row for each in repetitions.values() for row in each}
     _add_counts(repetitions)
-    return [row for name, row in zip(names, rows, strict=True) if name not in folded]
+    return [row for name, row in zip(names, rows, strict=True) if not name or requests[name][0] not in repeated]
 
 
-def _add_counts(repetitions: Mapping[TimelineRow, Sequence[int]]) -> None:
-    for row, times in repetitions.items():
-        row.remarks.append(f"{len(times) + 1} times, until {times[-1] / SECOND:.3f}s")
+def _add_counts(repetitions: Mapping[TimelineRow, Sequence[TimelineRow]]) -> None:
+    for row, repeated in repetitions.items():
+        row.remarks.append(f"{len(repeated) + 1} times, until {repeated[-1].at / SECOND:.3f}s")
 
 
 def select_rows(rows: Sequence[TimelineRow], count: int) -> list[TimelineRow]:

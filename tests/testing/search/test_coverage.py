@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import attrs
@@ -126,4 +127,8 @@ def test_report_has_a_timeline_with_the_one_fault_that_is_needed(test, tmp_path,
     report = "\n".join(caught.value.__notes__)
     assert "bucket('charges').increment('ada') -> 2" in report
     assert report.count("!!!") == 1
-    assert len(list(tmp_path.glob("*/*.html"))) == 1
+    (page,) = tmp_path.glob("*/*.html")
+    texts = report + "".join(re.findall(r'"run": ?"[^"]*"', page.read_text()))
+    seeds = re.findall(r"(?i)seed[ =](\d+)", texts)
+    assert len(seeds) >= 2
+    assert len(set(seeds)) == 1

@@ -24,7 +24,7 @@ from huton.testing.call_format import format_result
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.search import progress
 from huton.testing.search.failure_report import write_failure_page
-from huton.testing.search.seed_search import SeedSearch
+from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import sleep_at_least
@@ -78,10 +78,86 @@ def test_locks_transactions_rate_limits_and_memoized_functions_are_shown() -> No
         "enter lock('job') -> ok, fencing token",
         "memoized('double')(4) -> 8",
         "transaction.bucket('sums').increment('n', 8) -> 8",
-        "exit transaction -> ok",
+        "[transaction 1] exit transaction -> ok",
         "node.rate_limit('ada', limit=5, per=60) -> RateLimitResult(allowed=True",
     ):
         assert wanted in report
+
+
+async def conflict_once(node: Any) -> None:
+    wallets, tries = node.bucket("wallets"), []
+
+    async def pay(transaction: Any) -> None:
+        await wallets.within(transaction).increment("ann")
+        transaction.queue("mail").put(b"receipt")
+        tries.append(1)
+        if len(tries) == 1:
+            with huton.outside_transaction():
+                await wallets.set("ann", b"7")
+
+    await node.transact(pay)
+
+
+def conflict_once_blocking(node: huton.sync.Node) -> None:
+    wallets, tries = node.bucket("wallets"), []
+
+    def pay(transaction: huton.sync.Transaction) -> None:
+        wallets.within(transaction).increment("ann")
+        transaction.queue("mail").put(b"receipt")
+        tries.append(1)
+        if len(tries) == 1:
+            with huton.outside_transaction():
+                wallets.set("ann", b"7")
+
+    node.transact(pay)
+
+
+def rows_of(failure: FailedRun) -> list[str]:
+    rows = build_timeline(failure.event_log, failure.world.now)
+    return [row.text + "".join(f" ({remark})" for remark in row.remarks) for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("program", "loop"), [(conflict_once, "trio"), (conflict_once, "asyncio"), (conflict_once_blocking, None)]
+)
+def test_transaction_shows_its_calls_its_conflict_and_its_retry(program: Any, loop: Any) -> None:
+    reason = "b'ann' in bucket b'wallets' has changed since it was read; nothing was written"
+
+    assert rows_of(record(program, loop=loop)) == [
+        "[transaction 1] node.transact(pay) ...",
+        "[transaction 1, try 1] bucket('wallets').increment('ann') (this write was discarded)",
+        "[transaction 1, try 1] transaction.queue('mail').put(b'receipt') (this write was discarded)",
+        "bucket('wallets').set('ann', b'7')",
+        f"[transaction 1, try 1] conflict: {reason} (huton retries the transaction)",
+        "[transaction 1, try 2] bucket('wallets').increment('ann')",
+        "[transaction 1, try 2] transaction.queue('mail').put(b'receipt')",
+        "[transaction 1] ... node.transact(pay)",
+    ]
+
+
+def test_block_that_raises_discards_its_writes() -> None:
+    def program(node: huton.sync.Node) -> None:
+        with suppress(KeyError), node.transaction() as transaction:
+            transaction.bucket("a").set("raises", transaction.bucket("a").get("read", b""))
+            raise KeyError
+
+    assert rows_of(record(program)) == [
+        "[transaction 1] enter transaction",
+        "[transaction 1] transaction.bucket('a').get('read', b'')",
+        "[transaction 1] transaction.bucket('a').set('raises', b'') (this write was discarded)",
+        "[transaction 1] exit transaction on KeyError",
+    ]
+
+
+def test_write_of_a_transaction_with_an_unknown_outcome_is_not_called_discarded() -> None:
+    def test(cluster: SyncCluster) -> None:
+        cluster.start(lambda node: node.transact(lambda each: each.bucket("a").increment("n")), on="n2").wait()
+        assert cluster.bucket("a").get("n") == b"1"
+
+    report = report_of(record_failure(SeedSearch(test, ("one_way",), 10, 3, "trio", 600)))
+
+    assert re.search(r"transact.* -> raises OutcomeUnknown.*\n *\(the write WAS applied", report)
+    assert "discarded" not in report
 
 
 def test_nothing_stays_patched() -> None:
@@ -139,8 +215,31 @@ def test_polling_loop_is_collapsed() -> None:
 
     report = report_of(record(program))
 
-    assert report.count("-> None") == 4
-    assert report.count("(49 times, until") == 2
+    assert report.count("-> None") == report.count("(50 times, until") == 2
+
+
+def test_slow_polls_with_varying_timeouts_take_one_row() -> None:
+    def program(node: huton.sync.Node) -> None:
+        with node.subscribe("news") as news:
+            for number in range(4):
+                with suppress(TimeoutError):
+                    news.next(timeout=1 + number / 100)
+
+    (row,) = re.findall(r"subscription\.next.*\n.*", report_of(record(program)))
+
+    assert re.search(r"-> raises TimeoutError.*\n *\(4 times, until", row)
+
+
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [("aa", "a a"), ("aaa", "a3"), ("xababay", "x a3 b2 y"), ("axaya", "a x a y a"), ("aaaxaaa", "a3 x a3")],
+)
+def test_loop_hides_no_order_of_different_rows(texts: str, expected: str) -> None:
+    log = ProgramEventLog()
+    for number, text in enumerate(texts):
+        log.record(number, "note", "program", text)
+
+    assert " ".join(row.text + "".join(row.remarks)[:1] for row in build_timeline(log, 100)) == expected
 
 
 def test_repeated_requests_are_collapsed_until_something_new_happens() -> None:
@@ -151,8 +250,8 @@ def test_repeated_requests_are_collapsed_until_something_new_happens() -> None:
 
     rows = build_timeline(log, 100)
 
-    assert [row.actor[-1] for row in rows] == list("00115566")
-    assert [remark[:7] for row in rows for remark in row.remarks] == ["4 times", "3 times"]
+    assert [row.actor[-1] for row in rows] == list("005566")
+    assert [remark[:7] for row in rows for remark in row.remarks] == ["5 times", "3 times"]
 
 
 def test_long_timeline_keeps_the_rows_around_a_fault_and_the_end() -> None:
