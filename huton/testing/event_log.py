@@ -102,6 +102,11 @@ class ProgramEventLog(Trace):
             if call is not None:
                 self._calls_by_request[member, id] = call
 
+    @property
+    def has_requests(self) -> bool:
+        """Whether a program or the test has sent a read or a write."""
+        return any(kind in ("reads", "writes") for _, kind, _, _ in self.entries)
+
     def target_calls(self) -> list[Call]:
         """Return the calls at which a fault can be aimed."""
         return [call for _, kind, _, call in self.entries if kind == "call" and isinstance(call, Call) and call.visit]

@@ -141,11 +141,13 @@ class FaultPlan:
 
     Attributes:
         aimed_faults: injects those of *faults* that start at a program's call.
+        started_at: when ``start`` was first called, which is when the first program started.
     """
 
     def __init__(self, world: World, faults: Sequence[Fault], seconds: float | None) -> None:
         assert isinstance(world.trace, ProgramEventLog)
         self.aimed_faults: Final = AimedFaults(world, world.trace)
+        self.started_at: int | None = None
         self._world = world
         self._faults = faults
         self._seconds = seconds
@@ -155,8 +157,11 @@ class FaultPlan:
 
     def start(self) -> None:
         """Start injecting the faults that were generated from the seed. Do nothing if injection has already started."""
-        if self._scheduler is None and self._faults:
-            world = self._world
+        if self.started_at is not None:
+            return
+        world = self._world
+        self.started_at = world.now
+        if self._faults:
             self._scheduler = FaultScheduler(world, world.triggers)
             timed = [fault for fault in self._faults if not isinstance(fault, AimedFault)]
             self._scheduler.schedule(

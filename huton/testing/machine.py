@@ -25,10 +25,13 @@ from contextlib import ExitStack
 from functools import wraps
 from typing import Any, ClassVar, TypeVar
 
+import attrs
+from hypothesis import assume, currently_in_test_context
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from huton._util.durations import Seconds
+from huton.sim.rng import KeyedRandom
 from huton.testing.aimed_faults import generate_ordinal_faults
 from huton.testing.cluster import SyncCluster, drive_cluster
 from huton.testing.faults import parse_fault_kinds
@@ -50,20 +53,50 @@ SECONDS = st.sampled_from((0.1, 2.0, 12.0))
 The first is shorter than an election, the second is longer than an election, and the third is longer than a lock's TTL.
 """
 
-FAULT_NUMBERS = st.sampled_from(range(4_096))
-"""Each number but 0 stands for a fault, and for the line at which it is aimed."""
+FAULT_NUMBER_COUNT = 4_096
+
+FAULT_NUMBERS = st.sampled_from(range(FAULT_NUMBER_COUNT))
+"""Each number but 0 stands for some faults, and for the lines at which they are aimed."""
+
+FIRST_LINES = 10
+FIRST_LINE_CHANCE = 0.8
+"""Before the programs' first call, a number also aims a fault at each of their first lines with this probability.
+
+Most examples share their first steps with others, so a program that works only once needs several faults in each.
+"""
+
+SINGLE_FAULT_NUMBERS = 128
+"""The numbers below this one stand for a single fault. A failure shrinks toward them."""
+
+RUN_AFTER_FAULT_S = 0.25
+"""How long the programs run after each built-in fault. Hypothesis leaves ``time_passes`` out of many examples."""
+
+IDLE_STEPS_MAX = 6
+"""An example is replaced if it has this many built-in steps before its first program or call.
+
+Hypothesis enables only some rules in each example, and one without the test's own rules would test nothing.
+"""
 
 
 def _needs(*kinds: str) -> Callable[[F], F]:
     return precondition(lambda machine: any(kind in machine._parsed_fault_kinds for kind in kinds))
 
 
+def _keep_example_if(condition: bool) -> None:
+    """Have Hypothesis replace the example unless *condition* holds. Steps that a test calls itself always run."""
+    if currently_in_test_context():
+        assume(condition)
+
+
 class ClusterMachine(RuleBasedStateMachine):
     """A base class for stateful tests. Add rules and invariants that use ``self.cluster``.
 
     The built-in rules kill, pause and isolate members, aim faults at the programs' calls, and advance virtual time so
-    that started programs can run. Each sequence of steps gets a new cluster. Hypothesis shrinks a failing sequence, and
-    the error shows its timeline.
+    that started programs can run. Each fault also advances it by 0.25 seconds. Each sequence of steps gets a new
+    cluster. Hypothesis shrinks a failing sequence, and the error shows its timeline.
+
+    Hypothesis replaces a sequence that takes six built-in steps before it uses the cluster, or that ends before any of
+    its programs could run.
 
     Attributes:
         nodes: the number of members.
@@ -82,6 +115,7 @@ class ClusterMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
+        self._idle_steps = 0
         self._exit_stack = ExitStack()
         cluster = drive_cluster(
             self.seed, nodes=self.nodes, event_log=new_example_log(), allowed=parse_allowed(self.allow)
@@ -112,6 +146,7 @@ class ClusterMachine(RuleBasedStateMachine):
     def _report_run(self, kind: object, error: BaseException | None, traceback: object) -> None:
         simulation, name = self.cluster._simulation, type(self).__name__
         if error is None:
+            _keep_example_if(simulation.fault_plan.started_at != simulation.world.now)  # Its programs have never run.
             # A machine that only uses the test's own buckets has no call that a fault could affect.
             progress = progress_of_examples(name, needs_effect=False)
             progress.expect(1, 0, self._parsed_fault_kinds)
@@ -122,37 +157,60 @@ class ClusterMachine(RuleBasedStateMachine):
     def _member_name(self, number: int) -> str:
         return self.cluster.names[number % len(self.cluster.names)]
 
+    def _finish_step(self, seconds: Seconds = RUN_AFTER_FAULT_S) -> None:
+        simulation = self.cluster._simulation
+        if simulation.fault_plan.started_at is None and not simulation.event_log.has_requests:
+            self._idle_steps += 1
+            _keep_example_if(self._idle_steps < IDLE_STEPS_MAX)
+        self.cluster.sleep(seconds)
+
+    def _aim(self, fault: int) -> None:
+        if fault:
+            simulation, kinds = self.cluster._simulation, self._parsed_fault_kinds
+            faults = generate_ordinal_faults(fault, kinds, over_tcp=True) if fault % 2 else []
+            faults += generate_ordinal_faults(fault, kinds)
+            if fault >= SINGLE_FAULT_NUMBERS and not simulation.event_log.target_calls():
+                faults += [
+                    attrs.evolve(each, ordinal=line, visit=1)
+                    for line in range(1, FIRST_LINES + 1)
+                    if KeyedRandom(fault).chance(FIRST_LINE_CHANCE, "line", line)
+                    for each in generate_ordinal_faults(fault + line * FAULT_NUMBER_COUNT, kinds)
+                ]
+            simulation.fault_plan.aim(faults)
+
     @rule(seconds=SECONDS)
     def time_passes(self, seconds: Seconds) -> None:
-        self.cluster.sleep(seconds)
+        self._finish_step(seconds)
 
     @initialize(fault=FAULT_NUMBERS)
     def first_fault(self, fault: int) -> None:
-        """Aim a fault before any other rule runs, because many programs do their work only once."""
-        self.fault_at_a_call(fault)
+        """Aim faults before any other rule runs, because many programs do their work only once."""
+        self._aim(fault)
 
     @rule(fault=FAULT_NUMBERS)
     def fault_at_a_call(self, fault: int) -> None:
         """Aim a fault at one of the lines that the programs reach next. The number *fault* selects both; 0 is none.
 
-        An odd number also aims a fault at one of their requests over TCP.
+        An odd number also aims a fault at one of their requests over TCP. If no program has made a call yet, a number
+        from 128 on also aims faults at most of their first 10 lines.
         """
-        if fault:
-            kinds = self._parsed_fault_kinds
-            over_tcp = generate_ordinal_faults(fault, kinds, over_tcp=True) if fault % 2 else []
-            self.cluster._simulation.fault_plan.aim([*over_tcp, *generate_ordinal_faults(fault, kinds)])
+        self._aim(fault)
+        self._finish_step()
 
     @_needs("crash")
     @rule(number=MEMBER_INDEXES, back_after=SECONDS)
     def a_member_dies(self, number: int, back_after: Seconds) -> None:
         self.cluster.kill(self._member_name(number), back_after=back_after)
+        self._finish_step()
 
     @_needs("pause")
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
     def a_member_stands_still(self, number: int, seconds: Seconds) -> None:
         self.cluster.pause(self._member_name(number), seconds)
+        self._finish_step()
 
     @_needs("partition", "isolate")
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
     def a_member_is_cut_off(self, number: int, seconds: Seconds) -> None:
         self.cluster.partition(self._member_name(number), seconds=seconds)
+        self._finish_step()
