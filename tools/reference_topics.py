@@ -394,10 +394,11 @@ TransactionBucketProtocol TransactionProtocol TransactionsProtocol WatchProtocol
   extra, which has the time-machine package.
 - SQLite's clock and `random()` are simulated too, so `trusted_schema` stays on.
 - File times such as `st_mtime` stay real, so do not compare them with virtual time.
-- A C library's connection causes `NotSimulatedWarning` if the library waits for it in Python. So do psycopg, psycopg2,
+- A C library's connection raises `NotSimulatedWarning` if the library waits for it in Python. So do psycopg, psycopg2,
   mysqlclient, mariadb, pymssql and pyodbc, if they are imported before the run and called as `module.connect`. huton
   cannot see the others, such as gRPC's, so replace them with stubs.
-- A signal to a program goes to the test runner, with a warning. If it would end the runner, it raises `NotSimulated`.
+- A signal to a program goes to the test runner, and the test raises `NotSimulatedWarning` when it ends. A signal that
+  would end the runner raises `NotSimulated` at once.
 - If a program waits for a lock or a connection from outside the simulation, `StuckProgram` names the line after 5 real
   seconds, unless you use a debugger.
 - If a failure differs in the second process, as it can with the order of a set, huton names the first step that
@@ -407,14 +408,18 @@ TransactionBucketProtocol TransactionProtocol TransactionsProtocol WatchProtocol
 
 Errors that end no program are judged when the test returns:
 
-- An assertion in a job, task or step fails the test. It only warns if a retry succeeds, or the test reads the failure
-  with `run.result()`, `run.info()` or `queue.dead()`. Another error there causes the usual retries.
+- An assertion in a job, task or step fails the test, unless the test or one of its programs reads the failure with
+  `run.result()`, `run.info()` or `queue.dead()`. If a retry succeeds, or only a served application reads the failure,
+  the error is `FailedAssertionWarning`. Another error there causes the usual retries.
 - An assertion that a program catches and logs fails the test.
-- An assertion in a server that the test runs fails the test. It only warns if your own code catches and logs it.
+- An assertion in a server that the test runs fails the test. If your own code catches and logs it, the error is
+  `FailedAssertionWarning`.
 - An error in an asyncio task, a future or a callback that no code receives fails the test, unless faults cause it, like
   `NoLeader` or `TimeoutError`.
-- `NotSimulated` that a program catches, or that a worker retries, causes `NotSimulatedWarning` with the line of the
-  call.
+- `NotSimulated` that a program catches, or that a worker retries, raises `NotSimulatedWarning` with the line of the
+  call. An installed library may catch it while it is being imported.
+
+The option `allow` of [`simulate`](#simulate) permits these two warnings.
 
 huton cannot see an assertion that your code catches silently, or logs at a disabled level.
 """,

@@ -70,11 +70,6 @@ def test_corrected_program_passes() -> None:
     assert search_for(save_by_counter, "all").find_first_failure(range(1, 201)) is None
 
 
-def test_all_does_not_include_later_kinds() -> None:
-    """Otherwise, saved seeds would get other runs."""
-    assert {"clock_skew", "slow_service"}.isdisjoint(parse_fault_kinds("all"))
-
-
 def test_step_is_aimed_between_two_readings() -> None:
     """A program that runs for milliseconds measures a negative duration."""
 

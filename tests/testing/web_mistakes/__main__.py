@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.support.files import find_files
 
 HERE = Path(__file__).parent
-DECORATOR = '@simulate(faults="all")'
+DECORATOR = "@simulate\n"
 
 
 def run_test(name: str, options: str, *, fixed: bool = False) -> subprocess.CompletedProcess[str]:
@@ -26,7 +26,7 @@ def run_test(name: str, options: str, *, fixed: bool = False) -> subprocess.Comp
             subprocess.run(["git", "apply", HERE / name / "fix.patch"], cwd=directory, check=True)
         test = (HERE / name / "check.py").read_text()
         assert DECORATOR in test
-        Path(directory, "test_app.py").write_text(test.replace(DECORATOR, f"@simulate({options})"))
+        Path(directory, "test_app.py").write_text(test.replace(DECORATOR, f"@simulate({options})\n"))
         return subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=directory, capture_output=True, text=True)
 
 
@@ -46,15 +46,15 @@ def main() -> None:
     arguments = parser.parse_args()
 
     for name in [arguments.only] if arguments.only else names:
-        result = run_test(name, "seeds=10")
+        result = run_test(name, 'faults="", seeds=10')
         require(result.returncode == 0, f"{name}: the test fails without faults", result)
 
-        result = run_test(name, f'faults="all", seeds={arguments.search}')
+        result = run_test(name, f"seeds={arguments.search}")
         seed = re.search(r"HUTON_SEED=(\d+)", result.stdout)
         asserted = re.search(r"^test_app\.py:\d+: AssertionError$", result.stdout, re.MULTILINE)
         require(seed and asserted, f"{name}: no assertion of the test failed in {arguments.search} seeds", result)
 
-        result = run_test(name, f'faults="all", seeds={arguments.passing}', fixed=True)
+        result = run_test(name, f"seeds={arguments.passing}", fixed=True)
         require(result.returncode == 0, f"{name}: the corrected application fails", result)
         print(f"{name}: seed {seed[1]} finds the bug, and the fix passes {arguments.passing} seeds", flush=True)
 

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from huton.testing import simulate
 
 
-@simulate(faults="all")
+@simulate
 def test_each_confirmed_invoice_is_listed(cluster):
     client = cluster.serve("app:app")
     confirmed = []

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from huton.testing import simulate
 
 
-@simulate(faults="all")
+@simulate
 def test_the_points_match_the_orders(cluster):
     client = cluster.serve("app:app")
 

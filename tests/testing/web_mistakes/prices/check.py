@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from huton.testing import simulate
 
 
-@simulate(faults="all")
+@simulate
 def test_a_quote_uses_the_current_price(cluster):
     cluster.bucket("prices").set_many({"tea": b"100", "rice": b"100"})
     client = cluster.serve("app:app")

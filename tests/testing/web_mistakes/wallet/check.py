@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from huton.testing import simulate
 
 
-@simulate(faults="all")
+@simulate
 def test_the_total_balance_is_constant(cluster):
     cluster.bucket("wallets").set_many({"ann": b"100", "bob": b"100", "eve": b"100"})
     client = cluster.serve("app:app")

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from huton.testing import simulate
 
 
-@simulate(faults="all")
+@simulate
 def test_each_payment_is_recorded(cluster):
     client = cluster.serve("app:application")
 
