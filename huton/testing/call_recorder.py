@@ -40,6 +40,7 @@ from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.cooperative_thread import CooperativeThread, activity, current
+from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulation import UserProcess
 from huton.testing.transaction_recorder import transaction_replacements
 
@@ -91,8 +92,10 @@ def record_calls() -> Iterator[None]:
     global _depth  # noqa: PLW0603  # the patched classes are global too
     with ExitStack() as stack:
         if not _depth:
+            originals: list[tuple[object, str, object]] = []
+            stack.callback(_restore, originals)  # One callback for each method would slow down every example.
             for owner, name, replacement in _replacements():
-                stack.callback(setattr, owner, name, vars(owner)[name])
+                originals.append((owner, name, vars(owner)[name]))
                 setattr(owner, name, replacement)
             queue_log = logging.getLogger("huton.queues")
             queue_log.addFilter(_is_from_live_process)
@@ -102,6 +105,11 @@ def record_calls() -> Iterator[None]:
             yield
         finally:
             _depth -= 1
+
+
+def _restore(originals: list[tuple[object, str, object]]) -> None:
+    for owner, name, value in reversed(originals):
+        setattr(owner, name, value)
 
 
 def _is_from_live_process(record: object) -> bool:
@@ -142,6 +150,12 @@ def _replacements() -> Iterator[tuple[object, str, object]]:
         initialize(self, partial(_run_on_behalf_of, current_call.get(), function), wake)
 
     yield LoopCall, "__init__", pass_on_current_call
+    run_sync = SimulatedLoop.run_sync
+
+    def run_sync_in_call(self: SimulatedLoop, function: Callable[..., object], *args: Any, **kwargs: Any) -> object:
+        return run_sync(self, _call_on_behalf_of, current_call.get(), partial(function, *args, **kwargs))
+
+    yield SimulatedLoop, "run_sync", run_sync_in_call
     finish = memoize._finish
 
     def finish_memoized(wrapper: Callable[..., Any], function: Callable[..., Any], **methods: Any) -> object:
@@ -156,6 +170,15 @@ async def _run_on_behalf_of(call: Call | None, function: Callable[[], Awaitable[
     """Run *function* in the background loop of ``huton.aio`` or ``huton.sync``, as a part of *call*."""
     current_call.set(call)
     return await function()
+
+
+def _call_on_behalf_of(call: Call | None, function: Callable[[], object]) -> object:
+    """Like ``_run_on_behalf_of``, for a plain function, which has no context of its own."""
+    token = current_call.set(call)
+    try:
+        return function()
+    finally:
+        current_call.reset(token)
 
 
 class _RecordedMethod:
@@ -255,6 +278,19 @@ def calling_lines(skipped: int = 0) -> tuple[SourceLine, ...] | None:
             has_outside_caller = True
         frame = frame.f_back
     return tuple(reversed(lines)) if lines or has_outside_caller else None
+
+
+def is_importing_library() -> bool:
+    """Return whether the caller is a library that probes the system during its import, as urllib3 does for IPv6."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        code = frame.f_code
+        if frame.f_globals.get("__name__", "").partition(".")[0] != "huton" and not is_library_file(code.co_filename):
+            return False
+        if code.co_name == "<module>":
+            return True
+        frame = frame.f_back
+    return False
 
 
 class _CallRecorder:

@@ -35,7 +35,7 @@ from huton._util.system.annotations import signature_of
 from huton.config import Config
 from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
-from huton.testing.call_recorder import calling_lines, record_calls
+from huton.testing.call_recorder import calling_lines, is_importing_library, record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, ProgramWait, SyncPrograms
 from huton.testing.own_node import AsyncNodeMethods, NodeOwner, SyncNodeMethods, open_own_node
@@ -71,6 +71,7 @@ class BaseCluster(NodeOwner, Generic[H]):
         self._inner_node: Node | None = None
         simulation.sockets.new_observer = partial(SocketCalls, simulation)
         simulation.hidden_errors.calling_lines = calling_lines
+        simulation.hidden_errors.is_importing_library = is_importing_library
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -12,8 +12,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
-from traceback import extract_stack, extract_tb, format_exception
+from traceback import extract_tb, format_exception
 from typing import Any, Final
 
 import attrs
@@ -32,8 +31,6 @@ EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutErr
 
 CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError)
 """A broken connection leaves these in asyncio's own futures, and ends the task that serves it."""
-
-PACKAGE_DIRECTORY: Final = str(Path(__file__).parent)
 
 
 @attrs.frozen
@@ -77,6 +74,7 @@ class HiddenErrors:
         self.entries: Final[list[_Hidden]] = []
         self.unsimulated: Final[list[_Unsimulated]] = []
         self.calling_lines: Callable[[], tuple[SourceLine, ...] | None] = lambda: None
+        self.is_importing_library: Callable[[], bool] = lambda: False
 
     def find(self, error: BaseException) -> _Hidden | None:
         return next((entry for entry in reversed(self.entries) if entry.error is error), None)
@@ -158,7 +156,9 @@ class ProcessErrors:
 
     def on_unsimulated(self, text: str, refusal: NotSimulated | None) -> None:
         """Note a call that is not simulated. It fails the test, unless *refusal* reaches the test's own code."""
-        if not (_is_terminating() or self._may_inspect or (refusal is not None and _is_importing_library())):
+        if not (
+            _is_terminating() or self._may_inspect or (refusal is not None and self._errors.is_importing_library())
+        ):
             text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
             self._errors.warn(text, refusal)
 
@@ -288,16 +288,6 @@ def watch_logs() -> Iterator[None]:
 def _is_terminating() -> bool:
     """Return whether the calling thread is unwinding, after a crash or after the end of the run."""
     return current.thread is not None and current.thread.terminating
-
-
-def _is_importing_library() -> bool:
-    """Return whether the caller is a library that probes the system during its import, as urllib3 does for IPv6."""
-    for frame in reversed(extract_stack()):
-        if not (is_library_file(frame.filename) or frame.filename.startswith(PACKAGE_DIRECTORY)):
-            return False
-        if frame.name == "<module>":
-            return True
-    return False
 
 
 def _is_harmless_disconnect(error: BaseException) -> bool:

@@ -20,7 +20,7 @@ Example::
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import wraps
 from typing import Any, ClassVar, TypeVar
@@ -31,7 +31,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from huton._util.durations import Seconds
-from huton.sim.rng import KeyedRandom
 from huton.testing.aimed_faults import generate_ordinal_faults
 from huton.testing.cluster import SyncCluster, drive_cluster
 from huton.testing.faults import parse_fault_kinds
@@ -58,15 +57,16 @@ FAULT_NUMBER_COUNT = 4_096
 FAULT_NUMBERS = st.sampled_from(range(FAULT_NUMBER_COUNT))
 """Each number but 0 stands for some faults, and for the lines at which they are aimed."""
 
-FIRST_LINES = 10
-FIRST_LINE_CHANCE = 0.8
-"""Before the programs' first call, a number also aims a fault at each of their first lines with this probability.
+
+def _select_lines(weights: bytes) -> tuple[int, ...]:
+    return tuple([line for line, weight in enumerate(weights, start=1) if weight % 5])
+
+
+FIRST_LINES = st.binary(min_size=12, max_size=12).map(_select_lines)
+"""Most of the programs' first 12 lines, in the order in which they are reached. Each shrinks away by itself.
 
 Most examples share their first steps with others, so a program that works only once needs several faults in each.
 """
-
-SINGLE_FAULT_NUMBERS = 128
-"""The numbers below this one stand for a single fault. A failure shrinks toward them."""
 
 RUN_AFTER_FAULT_S = 0.25
 """How long the programs run after each built-in fault. Hypothesis leaves ``time_passes`` out of many examples."""
@@ -116,6 +116,7 @@ class ClusterMachine(RuleBasedStateMachine):
         super().__init__()
         self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
         self._idle_steps = 0
+        self._first_lines: Sequence[int] = ()
         self._exit_stack = ExitStack()
         cluster = drive_cluster(
             self.seed, nodes=self.nodes, event_log=new_example_log(), allowed=parse_allowed(self.allow)
@@ -168,31 +169,33 @@ class ClusterMachine(RuleBasedStateMachine):
         if fault:
             simulation, kinds = self.cluster._simulation, self._parsed_fault_kinds
             faults = generate_ordinal_faults(fault, kinds, over_tcp=True) if fault % 2 else []
-            faults += generate_ordinal_faults(fault, kinds)
-            if fault >= SINGLE_FAULT_NUMBERS and not simulation.event_log.target_calls():
-                faults += [
-                    attrs.evolve(each, ordinal=line, visit=1)
-                    for line in range(1, FIRST_LINES + 1)
-                    if KeyedRandom(fault).chance(FIRST_LINE_CHANCE, "line", line)
-                    for each in generate_ordinal_faults(fault + line * FAULT_NUMBER_COUNT, kinds)
-                ]
+            lines = () if simulation.event_log.target_calls() else self._first_lines
+            faults += [
+                attrs.evolve(each, ordinal=line, visit=1)
+                for line in lines
+                for each in generate_ordinal_faults(fault + line * FAULT_NUMBER_COUNT, kinds)
+            ] or generate_ordinal_faults(fault, kinds)
             simulation.fault_plan.aim(faults)
 
     @rule(seconds=SECONDS)
     def time_passes(self, seconds: Seconds) -> None:
         self._finish_step(seconds)
 
-    @initialize(fault=FAULT_NUMBERS)
-    def first_fault(self, fault: int) -> None:
-        """Aim faults before any other rule runs, because many programs do their work only once."""
+    @initialize(fault=FAULT_NUMBERS, lines=FIRST_LINES)
+    def first_fault(self, fault: int, lines: Sequence[int] = ()) -> None:
+        """Aim faults before any other rule runs, because many programs do their work only once.
+
+        Each of *lines* gets its own fault, and 1 is the first line that calls huton. See ``fault_at_a_call``.
+        """
+        self._first_lines = lines
         self._aim(fault)
 
     @rule(fault=FAULT_NUMBERS)
     def fault_at_a_call(self, fault: int) -> None:
         """Aim a fault at one of the lines that the programs reach next. The number *fault* selects both; 0 is none.
 
-        An odd number also aims a fault at one of their requests over TCP. If no program has made a call yet, a number
-        from 128 on also aims faults at most of their first 10 lines.
+        An odd number also aims a fault at one of their requests over TCP. Until a program has made a call, the
+        number selects new faults for the *lines* of ``first_fault`` instead.
         """
         self._aim(fault)
         self._finish_step()

@@ -123,7 +123,7 @@ class NodeOwner(ABC):
 def _delegate(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return a method of a ``NodeOwner`` that calls its node's version of *method*."""
 
-    @wraps(method)
+    @wraps(method, assigned=("__name__",))  # The node's docstring would describe errors that are retried here.
     def call(self: NodeOwner, /, *args: object, **kwargs: object) -> object:
         __tracebackhide__ = True
         return getattr(self._node(), method.__name__)(*args, **kwargs)

@@ -16,7 +16,6 @@ from huton._api.bridge.trio_thread import LoopCall, TrioLoop
 from huton._runtime.backend.simulation_hook import SimulationHook, simulated_process
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton.errors import InvalidRequest
-from huton.testing.calls import current_call
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
 P = ParamSpec("P")
@@ -92,17 +91,14 @@ class SimulatedLoop(TrioLoop):
 
     def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         self._check_process()
-        caller, call = self._caller, current_call.get()
+        caller = self._caller
         results: list[tuple[T | None, Exception | None]] = []
 
         def run() -> None:
-            token = current_call.set(call)
             try:
                 results.append((function(*args, **kwargs), None))
             except Exception as error:
                 results.append((None, error))
-            finally:
-                current_call.reset(token)
             caller.send()
 
         self._schedule(run)

@@ -13,6 +13,9 @@ from huton.testing.search.seed_search import SeedSearch
 
 ERRORS = (huton.NoLeader, huton.OutcomeUnknown, huton.Overloaded, huton.StorageFull, TimeoutError)
 
+KINDS = tuple(kind for kind in FAULTS if kind not in ("clock_skew", "slow_service"))
+"""The other two kinds have their own tests, and would only lengthen these searches."""
+
 
 def timeout_taken_for_failure(cluster: SyncCluster, is_fixed: bool) -> None:
     async def order(node: huton.aio.Node) -> str:
@@ -49,7 +52,7 @@ def stale_local_read(cluster: SyncCluster, is_fixed: bool) -> None:
 Example = Callable[[SyncCluster, bool], None]
 
 
-def search_for(example: Example, *, is_fixed: bool = False, kinds: tuple[str, ...] = tuple(FAULTS)) -> SeedSearch:
+def search_for(example: Example, *, is_fixed: bool = False, kinds: tuple[str, ...] = KINDS) -> SeedSearch:
     def test(cluster: Any) -> None:
         example(cluster, is_fixed)
 

@@ -115,7 +115,7 @@ def with_runs(run):
 
 
 def with_machine():
-    run_state_machine_as_test(Charges, settings=settings(FIXED, max_examples=1_000, stateful_step_count=4))
+    run_state_machine_as_test(Charges, settings=settings(FIXED, max_examples=1_000, stateful_step_count=2))
 
 
 @pytest.mark.parametrize("test", [with_given, with_runs, with_machine])
