@@ -95,8 +95,8 @@ class ClusterMachine(RuleBasedStateMachine):
     that started programs can run. Each fault also advances it by 0.25 seconds. Each sequence of steps gets a new
     cluster. Hypothesis shrinks a failing sequence, and the error shows its timeline.
 
-    Hypothesis replaces a sequence that takes six built-in steps before it uses the cluster, or that ends before any of
-    its programs could run.
+    Hypothesis replaces a sequence that ends, or takes six built-in steps, before it uses the cluster; or that ends
+    before any of its programs could run.
 
     Attributes:
         nodes: the number of members.
@@ -148,6 +148,7 @@ class ClusterMachine(RuleBasedStateMachine):
         simulation, name = self.cluster._simulation, type(self).__name__
         if error is None:
             _keep_example_if(simulation.fault_plan.started_at != simulation.world.now)  # Its programs have never run.
+            _keep_example_if(not self._idle_steps or self._has_used_cluster)
             # A machine that only uses the test's own buckets has no call that a fault could affect.
             progress = progress_of_examples(name, needs_effect=False)
             progress.expect(1, 0, self._parsed_fault_kinds)
@@ -158,9 +159,13 @@ class ClusterMachine(RuleBasedStateMachine):
     def _member_name(self, number: int) -> str:
         return self.cluster.names[number % len(self.cluster.names)]
 
-    def _finish_step(self, seconds: Seconds = RUN_AFTER_FAULT_S) -> None:
+    @property
+    def _has_used_cluster(self) -> bool:
         simulation = self.cluster._simulation
-        if simulation.fault_plan.started_at is None and not simulation.event_log.has_requests:
+        return simulation.fault_plan.started_at is not None or simulation.event_log.has_requests
+
+    def _finish_step(self, seconds: Seconds = RUN_AFTER_FAULT_S) -> None:
+        if not self._has_used_cluster:
             self._idle_steps += 1
             _keep_example_if(self._idle_steps < IDLE_STEPS_MAX)
         self.cluster.sleep(seconds)

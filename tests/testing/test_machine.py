@@ -68,8 +68,9 @@ def wait(machine, count):
 @pytest.mark.parametrize(
     ("steps", "counts"),
     [
-        (lambda machine: wait(machine, 5), True),
-        (lambda machine: wait(machine, 6), False),
+        (lambda machine: wait(machine, 1), False),
+        (lambda machine: (wait(machine, 5), machine.cluster.bucket("a").get("b")), True),
+        (lambda machine: (wait(machine, 6), machine.cluster.bucket("a").get("b")), False),
         (lambda machine: (machine.cluster.bucket("a").get("b"), wait(machine, 6)), True),
         (lambda machine: machine.order("n1", "a"), False),
         (lambda machine: (machine.order("n1", "a"), wait(machine, 6)), True),
