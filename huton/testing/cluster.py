@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -18,35 +18,34 @@ from inspect import (
 from itertools import count
 from math import isfinite
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
 
 from huton import aio, sync
 from huton._api.bucket import Bucket
-from huton._api.codecs import Codec, CodecName, make_coder
+from huton._api.codecs import Codec, CodecName
 from huton._api.coded_bucket import CodedBucket
+from huton._api.node import Node
 from huton._api.open import open_node
-from huton._api.queues.arguments import Backoff, QueueOptions
+from huton._api.queues.arguments import Backoff
 from huton._api.queues.queue import Queue
-from huton._runtime.backend.interface import NodeBackend
-from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
 from huton._util.system.annotations import signature_of
 from huton.config import Config
-from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
-from huton.testing.call_recorder import calling_lines, record_calls
+from huton.testing.call_recorder import calling_lines, is_importing_library, record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, ProgramWait, SyncPrograms
-from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
+from huton.testing.own_node import AsyncNodeMethods, NodeOwner, SyncNodeMethods, open_own_node
+from huton.testing.runtime.cooperative_thread import DriverThread
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.simulated_bridge import running_invariant
-from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram, is_clean_exit
 from huton.testing.socket_calls import SocketCalls
+from huton.testing.verdicts import Allowed, parse_allowed
 from huton.testing.web.start import start_app
 
 if TYPE_CHECKING:
@@ -62,15 +61,17 @@ Ts = TypeVarTuple("Ts")
 FAULT_DURATION_DEFAULT_S: Final = 3600.0
 
 
-class BaseCluster(ABC, Generic[H]):
+class BaseCluster(NodeOwner, Generic[H]):
     """The methods shared by ``Cluster`` and ``SyncCluster``. Members are named n1, n2 and so on."""
 
     def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
         self._simulation = simulation
         self._process = process
         self._loop_kind = loop
+        self._inner_node: Node | None = None
         simulation.sockets.new_observer = partial(SocketCalls, simulation)
         simulation.hidden_errors.calling_lines = calling_lines
+        simulation.hidden_errors.is_importing_library = is_importing_library
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -87,6 +88,20 @@ class BaseCluster(ABC, Generic[H]):
         """The name of the current leader, or None if there is none."""
         leader = self._simulation.world.leader()
         return None if leader is None else leader.name
+
+    def _node_in_background(self) -> tuple[Node, Any]:  # Any: as in ``SimulationHook.loop``
+        """Return the test's node for asyncio or threads, and its loop. The first call waits for that loop."""
+        loop = self._process.loop()
+
+        def open_once() -> Node:
+            self._inner_node = self._inner_node or open_own_node(self._simulation, loop.thread)
+            return self._inner_node
+
+        return self._inner_node or loop.run_sync(open_once), loop
+
+    def _add_check(self, check: Callable[[], None]) -> None:
+        self._node()  # The check may make local reads, but cannot wait for the node to open.
+        self._simulation.checks.append(check)
 
     # ------------------------------------------------------------------ programs
 
@@ -106,7 +121,7 @@ class BaseCluster(ABC, Generic[H]):
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
 
         After *function* has returned or called ``sys.exit(0)``, the program waits for its threads that are not daemons.
-        If they outlast the *within* of ``finished`` or ``wait``, that call returns with a ``NotSimulatedWarning``.
+        If they outlast the *within* of ``finished`` or ``wait``, the test fails with ``NotSimulatedWarning``.
         ``os._exit(0)`` ends the program at once. Any other exit status fails the test.
 
         The test's random faults, which are generated from its seed, begin when the first program starts.
@@ -249,7 +264,7 @@ class BaseCluster(ABC, Generic[H]):
             if evaluate() is False:
                 raise TestFailed(f"{name} is False at {self.now:.3f}s")
 
-        self._simulation.checks.append(check_invariant)
+        self._add_check(check_invariant)
 
     def sometimes(self, name: str, condition: object) -> None:
         """Require that *condition* holds at least once in the search, to show that the test reaches a situation.
@@ -277,7 +292,7 @@ class BaseCluster(ABC, Generic[H]):
             conditions[name] = conditions[name] or bool(evaluate())
 
         if callable(condition):
-            self._simulation.checks.append(observe)
+            self._add_check(observe)
         else:
             observe()
 
@@ -290,6 +305,7 @@ class BaseCluster(ABC, Generic[H]):
             where: the members to kill.
             back_after: seconds until they restart. If None, they stay down until ``restart`` or ``heal``.
         """
+        self._simulation.event_log.has_own_faults = True
         for member in self._members(where):
             member.crash(surviving_fraction=1.0)
             member.lost_reason = "" if back_after is not None else "killed by the test"
@@ -308,7 +324,7 @@ class BaseCluster(ABC, Generic[H]):
     def pause(self, where: MemberSelector, seconds: Seconds) -> None:
         """Pause members and their programs for *seconds*."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("pause", to_seconds(seconds), node=member.name)
+            self._inject("pause", seconds, node=member.name)
 
     def partition(self, *groups: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Block all messages between the *groups* of members for *seconds*, or until ``heal``.
@@ -319,18 +335,25 @@ class BaseCluster(ABC, Generic[H]):
         named = [list(self._select(group, tuple(self._simulation.network.addresses))) for group in groups]
         if len(named) == 1:
             named.append([name for name in self.names if name not in named[0]])
-        self._simulation.fault_plan.inject_fault("partition", to_seconds(seconds), groups=named)
+        self._inject("partition", seconds, groups=named)
 
     def fill_disk(self, where: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Make the members' disks full for *seconds*, or until ``heal``."""
         for member in self._members(where):
-            self._simulation.fault_plan.inject_fault("fill_disk", to_seconds(seconds), node=member.name)
+            self._inject("fill_disk", seconds, node=member.name)
+
+    def _inject(
+        self, kind: str, seconds: Seconds, *, node: str | None = None, groups: Iterable[Sequence[str]] = ()
+    ) -> None:
+        self._simulation.event_log.has_own_faults = True
+        self._simulation.fault_plan.inject_fault(kind, to_seconds(seconds), node=node, groups=groups)
 
     def step_clock(self, where: MemberSelector, seconds: Seconds) -> None:
         """Set the members' wall clocks forward by *seconds*, or back if that is negative, until ``heal``."""
         step = to_seconds(seconds)
         if not isinstance(cast("object", step), int | float) or not isfinite(step):
             raise InvalidRequest(f"expected a finite number of seconds, got {seconds!r}")
+        self._simulation.event_log.has_own_faults = True
         for member in self._members(where):
             self._simulation.fault_plan.step_clock(member.name, step)
 
@@ -343,8 +366,24 @@ class BaseCluster(ABC, Generic[H]):
 
 
 @public("huton.testing")
-class Cluster(BaseCluster[Programs]):
-    """A simulated cluster for async tests, provided by ``simulate``."""
+class Cluster(BaseCluster[Programs], AsyncNodeMethods):
+    """A simulated cluster for async tests, provided by ``simulate``.
+
+    The test can also use it like a ``huton.Node`` or, on asyncio, a ``huton.aio.Node``. Besides ``bucket`` and
+    ``queue``, it has ``transact``, ``transaction``, ``view``, ``view_local``, ``buckets``, ``queues``, ``lock``,
+    ``semaphore``, ``lead``, ``rate_limit``, ``publish``, ``subscribe``, ``backup``, ``members`` and ``wait_ready``. It
+    lacks only the methods that describe one member, or administer the cluster.
+
+    These calls go to the current leader, and are retried until they get a reply. Watches and subscriptions move to
+    another member if they must. An outage can still outlast the TTL of a lock or a job that the test holds.
+    """
+
+    def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
+        super().__init__(simulation, process, loop)
+        self._trio_node = open_own_node(simulation, process.main) if loop == "trio" else None
+
+    def _node(self) -> Node | aio.Node:
+        return self._trio_node or aio.Node(*self._node_in_background())
 
     @overload
     def bucket(self, name: str | bytes) -> Bucket | aio.Bucket: ...
@@ -369,18 +408,10 @@ class Cluster(BaseCluster[Programs]):
     ) -> Bucket | aio.Bucket | CodedBucket[Any, Any] | aio.CodedBucket[Any, Any]:
         """Return a bucket for the test's own use, for example to set up data or to check the results.
 
-        The bucket sends its requests to the current leader, and retries them until it gets a reply. In an asyncio test,
-        the result is a ``huton.aio.Bucket``, which has the same methods as ``huton.Bucket``. The arguments are those of
-        ``Node.bucket``.
+        The arguments are those of ``Node.bucket``.
         """
-        process, checked = self._process, check_bucket_name(name)
-        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
-        if self._loop_kind == "trio":
-            bucket = _make_test_bucket(process, process.main, checked)
-            return bucket if coder is None else CodedBucket(bucket, coder)
-        loop = process.loop()
-        aio_bucket = aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
-        return aio_bucket if coder is None else aio.CodedBucket(aio_bucket, coder)
+        bucket: Callable[..., Bucket | aio.Bucket] = self._node().bucket
+        return bucket(name, codec=codec, type=type, key_type=key_type)
 
     def queue(
         self,
@@ -392,15 +423,9 @@ class Cluster(BaseCluster[Programs]):
         tries: int = 5,
         backoff: Backoff = (1.0, 600.0),
     ) -> Queue[Any] | aio.Queue[Any]:
-        """Return a queue for the test's own use, like ``bucket``. The arguments are those of ``Node.queue``.
-
-        The test can put, count and inspect jobs. Only programs can take them.
-        """
-        process, options = self._process, QueueOptions.parse(name, codec, type, lease, tries, backoff)
-        if self._loop_kind == "trio":
-            return _make_test_queue(process, process.main, options)
-        loop = process.loop()
-        return aio.Queue(_make_test_queue(process, loop.thread, options), loop)
+        """Return a queue for the test's own use. The arguments are those of ``Node.queue``."""
+        queue: Callable[..., Queue[Any] | aio.Queue[Any]] = self._node().queue
+        return queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff)
 
     def serve(
         self,
@@ -460,8 +485,14 @@ class Cluster(BaseCluster[Programs]):
 
 
 @public("huton.testing")
-class SyncCluster(BaseCluster[SyncPrograms]):
-    """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
+class SyncCluster(BaseCluster[SyncPrograms], SyncNodeMethods):
+    """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``.
+
+    The test can also use it like a ``huton.sync.Node``; see ``Cluster``.
+    """
+
+    def _node(self) -> sync.Node:
+        return sync.Node(*self._node_in_background())
 
     @overload
     def bucket(self, name: str | bytes) -> sync.Bucket: ...
@@ -485,10 +516,8 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         key_type: type[Any] | None = None,
     ) -> sync.Bucket | sync.CodedBucket[Any, Any]:
         """Like ``Cluster.bucket``, but return a bucket of ``huton.sync``."""
-        loop = self._process.loop()
-        bucket = sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
-        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
-        return bucket if coder is None else sync.CodedBucket(bucket, coder)
+        bucket: Callable[..., sync.Bucket] = self._node().bucket
+        return bucket(name, codec=codec, type=type, key_type=key_type)
 
     def queue(
         self,
@@ -501,8 +530,8 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         backoff: Backoff = (1.0, 600.0),
     ) -> sync.Queue[Any]:
         """Like ``Cluster.queue``, but return a ``huton.sync.Queue``."""
-        loop, options = self._process.loop(), QueueOptions.parse(name, codec, type, lease, tries, backoff)
-        return sync.Queue(_make_test_queue(self._process, loop.thread, options), loop)
+        queue: Callable[..., sync.Queue[Any]] = self._node().queue
+        return queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff)
 
     def serve(
         self,
@@ -525,27 +554,6 @@ class SyncCluster(BaseCluster[SyncPrograms]):
 
     def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> SyncPrograms:
         return SyncPrograms(self._simulation, programs, results, self._process.main)
-
-
-class _TestBackend(ReplicaBackend):
-    """The backend of the buckets and queues that the test itself uses."""
-
-    def __init__(self, process: UserProcess, thread: Any) -> None:
-        simulation = process.simulation
-        super().__init__(LeaderReplica(tuple(simulation.world.members.values()), thread, simulation.requests))
-
-    @property
-    def guard(self) -> NoReturn:
-        """Refuse to take jobs. Of a queue's methods, only those need more than a ``Backend``, starting with this."""
-        raise NotSimulated("the test itself cannot take jobs: use cluster.start to run a worker")
-
-
-def _make_test_bucket(process: UserProcess, thread: Any, name: bytes) -> Bucket:
-    return Bucket(_TestBackend(process, thread), name)
-
-
-def _make_test_queue(process: UserProcess, thread: Any, options: QueueOptions) -> Queue[Any]:
-    return Queue(cast("NodeBackend", _TestBackend(process, thread)), options)
 
 
 def _name_of(function: object) -> str:
@@ -625,16 +633,20 @@ async def _call(function: Callable[..., object], args: tuple[object, ...]) -> ob
 
 
 @contextmanager
-def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Seconds = 10) -> Iterator[SyncCluster]:
+def open_cluster(
+    *, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Seconds = 10, allow: Allowed = ()
+) -> Iterator[SyncCluster]:
     """Simulate a cluster inside a ``with`` block.
 
     The simulation advances only during calls to the ``SyncCluster`` and its buckets. Programs see virtual time; the
-    code in the block sees real time. The arguments are the same as for ``simulate``, but all faults begin at random
-    calls or times, within *lasting* seconds.
+    code in the block sees real time. The arguments are the same as for ``simulate``. But the block is a single run, so
+    it has no random faults by default, and those in *faults* begin at random calls or times, within *lasting* seconds.
     """
     lasting = to_seconds(lasting)
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
-    with drive_cluster(seed, nodes=nodes, faults=drawn, fault_window_s=lasting) as cluster:
+    with drive_cluster(
+        seed, nodes=nodes, faults=drawn, fault_window_s=lasting, allowed=parse_allowed(allow)
+    ) as cluster:
         yield cluster
     if unmet := [repr(name) for name, held in cluster._simulation.event_log.conditions.items() if not held]:
         raise TestFailed(f"{' and '.join(unmet)} never held: check the condition of cluster.sometimes")

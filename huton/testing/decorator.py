@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import Callable, Iterable, Sequence
-from functools import wraps
+from functools import partial, wraps
 from math import inf
 from pathlib import Path
 from traceback import walk_tb
@@ -16,7 +16,7 @@ from huton._util.durations import Seconds, to_seconds
 from huton._util.system.annotations import signature_of
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
-from huton.testing.search.example_seeds import SEEDS_DEFAULT, seeds_of_example
+from huton.testing.search.example_seeds import choose_seeds, drawn_arguments
 from huton.testing.search.failure_report import explain_failure
 from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
@@ -28,6 +28,7 @@ from huton.testing.search.under_hypothesis import (
     set_default_settings,
     use_context,
 )
+from huton.testing.verdicts import Allowed, IneffectiveFaultsWarning, parse_allowed
 
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
@@ -50,12 +51,13 @@ def simulate(test: Callable[..., Any], /) -> Callable[..., None]: ...
 def simulate(
     *,
     seeds: int | Iterable[int] | None = None,
-    faults: str = "",
+    faults: str | None = None,
     lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
     twice: bool = False,
+    allow: Allowed = (),
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]: ...
 
 
@@ -64,12 +66,13 @@ def simulate(
     /,
     *,
     seeds: int | Iterable[int] | None = None,
-    faults: str = "",
+    faults: str | None = None,
     lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
     twice: bool = False,
+    allow: Allowed = (),
 ) -> Callable[..., Any]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
@@ -77,20 +80,20 @@ def simulate(
     ``cluster.start``. Faults begin when the first program starts. When the test function returns, any remaining
     programs are terminated.
 
-    With *faults*, the test first runs once without faults, to find the lines that call huton. The other runs aim faults
-    at those lines. With all kinds of fault, one pass takes 11 seeds for each line that writes, and 5 for each line that
-    reads. Some runs get further faults at random calls or times, which also reach error handlers.
+    The test first runs once without faults, to find the lines that call huton. The other runs aim faults at those
+    lines. With all kinds of fault, that takes 22 seeds for each line that writes, and 16 for each line that reads. Some
+    runs get further faults at random calls or times, which also reach error handlers.
 
-    If only the run without faults fails, the test passes with a ``FailedAssertionWarning``, because it may expect a
-    fault. But if a repetition of that run passes, the test fails: state that survives a run has hidden the failure.
+    If only the run without faults fails, the test raises ``FailedAssertionWarning``. If a repetition of that run
+    passes, the test raises the error itself: state that survives a run has hidden the failure.
 
     A fault lasts up to 20 seconds. If a member's programs have set a TTL of up to 120 seconds, a pause is extended
     until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``, nor
     does a fault that begins after the first 10 seconds.
 
     A search prints its progress every 10 seconds. pytest's summary then says in how many runs a call failed, timed out,
-    was retried by huton, or was interrupted by a crash or a pause, and names the lines that no fault reached. If all
-    runs pass but no fault affected a call, the test issues ``IneffectiveFaultsWarning``.
+    was retried by huton, or was interrupted by a crash or a pause, and names the lines that no fault reached. If a
+    full search passes but no fault has reached a call, the test raises ``IneffectiveFaultsWarning``.
 
     If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
     repeats the run in a second process with the same pytest options, to check that the failure is reproducible. The
@@ -108,12 +111,13 @@ def simulate(
 
     Args:
         test: the test, if ``@simulate`` is used without parentheses.
-        seeds: the number of seeds, or the seeds themselves; 100 by default. Under ``@given``, each example gets this
-            number of seeds. An integer argument named ``seed`` selects them, and the default is then 3. Without one,
-            they depend on the example's numbers, strings and bytes, also inside built-in containers. A list or range
-            gives every example the same seeds.
-        faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
-            selects every kind except "clock_skew" and "slow_service".
+        seeds: the number of seeds, or the seeds themselves. By default, there are enough to aim each kind of fault at
+            each line, and at least 100. Under ``@given``, each example gets this number of seeds. An integer argument
+            named ``seed`` selects them, and the default is then 3. Without one, they depend on the example's numbers,
+            strings and bytes, also inside built-in containers. A list or range gives every example the same seeds.
+        faults: the kinds of fault to inject, separated by spaces or commas; see ``huton.testing.FAULTS``. With "",
+            there are none. By default, the test gets all kinds, unless it injects faults itself, as with
+            ``cluster.kill``. With "all", it gets them even then.
         lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
             at lines throughout the run, and those at random times begin in the first 10 seconds.
         nodes: the number of members in the cluster.
@@ -121,20 +125,24 @@ def simulate(
         limit: the time limit of each run, in virtual seconds.
         twice: whether to run each seed twice, and fail at the first call that differs. Both runs share a process, so
             this finds state that survives a run, but not a dependence on the hash seed.
+        allow: a warning class, or several, that must not fail the test: ``FailedAssertionWarning`` if it needs a fault
+            to pass, ``NotSimulatedWarning`` if a program survives a refused call, or ``IneffectiveFaultsWarning``. A
+            warning filter that names the class or the message has the same effect, unless its action is "error".
 
     Raises:
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
-    chosen = _check_seeds(SEEDS_DEFAULT if seeds is None else seeds)
+    count, listed = _check_seeds(seeds)
+    allowed = parse_allowed(allow)
     lasting, limit = None if lasting is None else to_seconds(lasting), to_seconds(limit)
-    _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
+    _check("faults", faults, isinstance(faults, str | None), 'a string such as "crash partition"')
     _check("lasting", lasting, lasting is None or (_is_number(lasting) and 0 <= lasting < inf), "a number of seconds")
     _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")
     _check("loop", loop, loop in ("trio", "asyncio"), "'trio' or 'asyncio'")
     _check("limit", limit, _is_number(limit) and limit > 0, "a positive number of seconds")
     _check("twice", twice, isinstance(twice, bool), "True or False")
     try:
-        kinds = parse_fault_kinds(faults)
+        kinds = parse_fault_kinds("all" if faults is None else faults)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
@@ -152,11 +160,13 @@ def simulate(
             __tracebackhide__ = True
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
             bound = (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
-            search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice)
-            arguments = {**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs}
-            of_example = seeds_of_example(arguments, seeds) if seeds is None or isinstance(seeds, int) else None
+            search = SeedSearch(
+                _bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice, faults is None, allowed
+            )
+            drawn = drawn_arguments({**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs})
+            example_seed = seed if not listed and isinstance(seed := drawn.get("seed"), int) else None
             with highest_targets():
-                failure = _find_failure(search, of_example or chosen)
+                failure = _find_failure(search, listed or partial(choose_seeds, drawn, count), example_seed)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 
@@ -177,17 +187,16 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float)
 
 
-def _check_seeds(seeds: object) -> Sequence[int]:
-    chosen: Sequence[int] = ()
-    if isinstance(seeds, int):
-        chosen = range(1, seeds + 1)
-    elif isinstance(seeds, range):
-        chosen = seeds
-    elif isinstance(seeds, Iterable):
-        listed = tuple(seeds)
-        chosen = listed if all(isinstance(seed, int) for seed in listed) else ()
-    _check("seeds", seeds, bool(chosen), "a positive number of seeds, or a list of integers")
-    return chosen
+def _check_seeds(seeds: object) -> tuple[int | None, Sequence[int]]:
+    """Return the number of seeds if *seeds* is a number, and the seeds that it lists."""
+    expected = "a positive number of seeds, or a list of integers"
+    if seeds is None or isinstance(seeds, int):
+        _check("seeds", seeds, seeds is None or seeds > 0, expected)
+        return seeds, ()
+    listed = seeds if isinstance(seeds, range) else tuple(seeds) if isinstance(seeds, Iterable) else ()
+    are_integers = isinstance(listed, range) or all(isinstance(seed, int) for seed in listed)
+    _check("seeds", seeds, bool(listed) and are_integers, expected)
+    return None, listed
 
 
 def _check_test(test: object) -> inspect.Signature:
@@ -240,7 +249,9 @@ def _is_misuse(error: BaseException) -> bool:
     return isinstance(error, InvalidRequest) and modules[-1].startswith("huton.testing.")
 
 
-def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
+def _find_failure(
+    search: SeedSearch, seeds: Sequence[int] | Callable[[int], Sequence[int]], example_seed: int | None
+) -> FailedRun | None:
     """Run the test with each seed. Return the first failure, minimized and explained, or None."""
     __tracebackhide__ = True
     setting = os.environ.get(SEED_VARIABLE, "")
@@ -252,13 +263,17 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
-    name, has_faults = search.test.__name__, bool(search.fault_kinds)
+    needs_effect = callable(seeds) and IneffectiveFaultsWarning not in search.allowed
+    name, options = (
+        search.test.__name__,
+        {"needs_effect": needs_effect, "has_default_faults": search.has_default_faults},
+    )
     if setting:  # A single seed says little about the whole test.
         failure = search.find_first_failure(seeds, only=only)
     elif hypothesis_context() is not None:
-        failure = search.find_first_failure(seeds, progress=progress_of_examples(name, has_faults=has_faults))
+        failure = search.find_first_failure(seeds, progress=progress_of_examples(name, **options))
     else:
-        progress = SearchProgress(name, len(seeds), has_faults=has_faults)
+        progress = SearchProgress(name, **options)
         failure = search.find_first_failure(seeds, progress=progress)
         if failure is None:
             progress.finish()
@@ -268,7 +283,13 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
         if only is None:
             failure = search.shrink(failure)
         failure.error.add_note(
-            explain_failure(failure, search, seed_variable=SEED_VARIABLE, event_log_variable=EVENT_LOG_VARIABLE)
+            explain_failure(
+                failure,
+                search,
+                seed_variable=SEED_VARIABLE,
+                event_log_variable=EVENT_LOG_VARIABLE,
+                example_seed=None if setting else example_seed,
+            )
         )
     return failure
 

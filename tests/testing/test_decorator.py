@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 import huton
 from huton.testing import simulate
 
-once = simulate(seeds=1, nodes=1)
+once = simulate(seeds=1, faults="", nodes=1)
 
 
 class TestMethods:
@@ -99,6 +99,7 @@ async def coroutine(cluster) -> None:
 MISUSES = {
     "seeds: expected": lambda: simulate(seeds="ten"),
     "faults: expected": lambda: simulate(faults=["crash"]),
+    "allow: expected": lambda: simulate(allow="NotSimulatedWarning"),
     "nodes: expected": lambda: simulate(nodes="3"),
     "limit: expected": lambda: simulate(limit=None),
     r"as in @simulate\(seeds=10\), got 10": lambda: simulate(10),
@@ -138,13 +139,13 @@ import huton.testing
 
 class TestOptions:
     @pytest.mark.parametrize("text", ["it's :: odd"])
-    @huton.testing.simulate(seeds=1, nodes=1)
+    @huton.testing.simulate(seeds=1, faults="", nodes=1)
     def test_fails(self, cluster, text, request, tmp_path):
         cluster.bucket("a").set("b", request.config.option.flavor.encode())
         assert False
 
 
-@huton.testing.simulate(seeds=1, nodes=1)
+@huton.testing.simulate(seeds=1, faults="", nodes=1)
 def test_fails_and_cannot_be_set_up_again(cluster, only_once):
     assert False
 

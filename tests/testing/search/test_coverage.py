@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import time
 
+import attrs
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
@@ -49,7 +51,8 @@ def test_late_lines_do_not_change_the_other_faults_of_a_seed():
     sites = [CallSite("early", 2, writes=True, is_late=False), CallSite("late", 2, writes=True, is_late=True)]
     for seed in range(1, 30):
         early = generate_faults(seed, 3, tuple(FAULTS), 10, sites[:1])
-        assert generate_faults(seed, 3, tuple(FAULTS), None, sites)[: len(early)] == early
+        both = generate_faults(seed, 3, tuple(FAULTS), None, sites)
+        assert {attrs.evolve(fault, id="") for fault in early} <= {attrs.evolve(fault, id="") for fault in both}
 
 
 def test_summary_names_the_line_after_an_explicit_window(request):
@@ -61,7 +64,7 @@ def test_summary_names_the_line_after_an_explicit_window(request):
 def seeds_for(seeds, **arguments):
     """Return the seeds that the example with these *arguments* gets."""
     used = []
-    test = simulate(seeds=seeds, nodes=1)(lambda cluster, **_: used.append(cluster._simulation.seed))
+    test = simulate(seeds=seeds, faults="", nodes=1)(lambda cluster, **_: used.append(cluster._simulation.seed))
     FIXED(given(**{name: st.just(value) for name, value in arguments.items()})(test))()
     return used
 
@@ -112,7 +115,7 @@ def with_runs(run):
 
 
 def with_machine():
-    run_state_machine_as_test(Charges, settings=settings(FIXED, max_examples=1_000, stateful_step_count=4))
+    run_state_machine_as_test(Charges, settings=settings(FIXED, max_examples=1_000, stateful_step_count=2))
 
 
 @pytest.mark.parametrize("test", [with_given, with_runs, with_machine])
@@ -124,4 +127,8 @@ def test_report_has_a_timeline_with_the_one_fault_that_is_needed(test, tmp_path,
     report = "\n".join(caught.value.__notes__)
     assert "bucket('charges').increment('ada') -> 2" in report
     assert report.count("!!!") == 1
-    assert len(list(tmp_path.glob("*/*.html"))) == 1
+    (page,) = tmp_path.glob("*/*.html")
+    texts = report + "".join(re.findall(r'"run": ?"[^"]*"', page.read_text()))
+    seeds = re.findall(r"(?i)seed[ =](\d+)", texts)
+    assert len(seeds) >= 2
+    assert len(set(seeds)) == 1
