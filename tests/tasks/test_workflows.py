@@ -260,7 +260,6 @@ def check_exactly_once(cluster, loop):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-@pytest.mark.filterwarnings("ignore::huton.testing.IneffectiveFaultsWarning")  # Two seeds may miss all calls.
 @huton.testing.simulate(seeds=2, faults="crash pause partition")
 def test_transactional_steps_apply_once_under_faults(cluster, loop):
     check_exactly_once(cluster, loop)

@@ -101,7 +101,7 @@ def writer(directories: dict[str, Directory]) -> str:
     return max(directories, key=lambda name: directories[name].started)
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_one_member_writes_one_backup_per_interval(cluster: Cluster) -> None:
     directories = start(cluster)
     await cluster.sleep(2.5 * INTERVAL_S)
@@ -117,7 +117,7 @@ async def test_one_member_writes_one_backup_per_interval(cluster: Cluster) -> No
 def test_another_member_takes_over_an_unfinished_backup(fault: str) -> None:
     """A member that returns after the takeover discards its file."""
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         directories = start(cluster)
         await until(lambda: any(directory.started for directory in directories.values()))
@@ -132,7 +132,7 @@ def test_another_member_takes_over_an_unfinished_backup(fault: str) -> None:
     run()
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_slow_backup_keeps_its_claim(cluster: Cluster) -> None:
     directories = start(cluster, seconds=6)
     await cluster.sleep(7)
@@ -140,7 +140,7 @@ async def test_slow_backup_keeps_its_claim(cluster: Cluster) -> None:
     assert sorted((each.started, len(each.files)) for each in directories.values()) == [(0, 0), (0, 0), (1, 1)]
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_restart_of_all_members_does_not_repeat_the_backup(cluster: Cluster) -> None:
     directories = start(cluster)
     await cluster.sleep(3)
@@ -151,7 +151,7 @@ async def test_restart_of_all_members_does_not_repeat_the_backup(cluster: Cluste
     assert sum(directory.started for directory in directories.values()) == 1
 
 
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_file_that_a_crash_left_unrecorded_is_adopted(cluster: Cluster) -> None:
     (directory,) = start(cluster).values()
     directory.on_publish = trio.sleep_forever
@@ -163,7 +163,7 @@ async def test_file_that_a_crash_left_unrecorded_is_adopted(cluster: Cluster) ->
     assert (directory.started, record.last.revision) == (1, directory.files[0].revision)
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_member_with_a_full_directory_reports_it_and_leaves_the_backup_to_another(cluster: Cluster) -> None:
     directories = start(cluster)
     await cluster.sleep(5)
@@ -178,7 +178,7 @@ async def test_member_with_a_full_directory_reports_it_and_leaves_the_backup_to_
     assert {(record.failure, record.failures) for record in await records(cluster)} == {(None, 1)}
 
 
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_failed_deletion_counts_as_a_failure_but_keeps_the_backup(cluster: Cluster) -> None:
     (directory,) = start(cluster, forbids_deletion=True).values()
     await cluster.sleep(5)
@@ -188,7 +188,7 @@ async def test_failed_deletion_counts_as_a_failure_but_keeps_the_backup(cluster:
     assert record.failure.reason == "/backups: cannot delete old backups: Permission denied"
 
 
-@simulate(seeds=1, nodes=1)
+@simulate(seeds=1, faults="", nodes=1)
 async def test_backup_from_when_the_clock_was_ahead_is_not_adopted_later(cluster: Cluster) -> None:
     (directory,) = start(cluster).values()
     await cluster.sleep(5)
@@ -221,14 +221,14 @@ def test_final_backup(stop_at: float, writes: bool, seconds: float, keys: list[i
                 await scheduler.finish(trio.lowlevel.checkpoint)
         assert [file.keys // 2 for file in directory.files] == keys
 
-    @simulate(seeds=1, nodes=1)
+    @simulate(seeds=1, faults="", nodes=1)
     async def run(cluster: Cluster) -> None:
         await cluster.start(stop)
 
     run()
 
 
-@simulate(seeds=1)
+@simulate(seeds=1, faults="")
 async def test_only_the_leader_writes_a_final_backup(cluster: Cluster) -> None:
     async def stop(node: huton.Node) -> tuple[bool, int]:
         directory = Directory()
@@ -242,7 +242,7 @@ async def test_only_the_leader_writes_a_final_backup(cluster: Cluster) -> None:
 def test_member_with_a_wrong_clock_causes_no_gap_and_no_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     """A backup that claims to be from tomorrow does not suspend the schedule."""
 
-    @simulate(seeds=1)
+    @simulate(seeds=1, faults="")
     async def run(cluster: Cluster) -> None:
         directories = {name: Directory(seconds=0.1) for name in cluster.names}
         wrong: list[VirtualClock] = []
@@ -266,7 +266,7 @@ def test_member_with_a_wrong_clock_causes_no_gap_and_no_flood(monkeypatch: pytes
 def test_backups_wait_until_all_members_are_upgraded(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    @simulate(seeds=1, nodes=1)
+    @simulate(seeds=1, faults="", nodes=1)
     async def run(cluster: Cluster) -> None:
         with monkeypatch.context() as patch:
             patch.setitem(COMMAND_SINCE, ClaimBackup, 1_000)
