@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from io import BytesIO
+from typing import BinaryIO, Final
 
 from huton._runtime.backups.archive_store import Store
 from huton._runtime.eventloop.env import Env
@@ -40,9 +41,9 @@ class Merger:
     async def _merge_group(self, group: list[Archived]) -> None:
         async def fetch(segment: Archived) -> None:
             with suppress(FileNotFoundError):  # It was pruned.
-                contents[segment] = await self._store.read(segment.path, segment.size)
+                contents[segment] = BytesIO(await self._store.read(segment.path, segment.size))
 
-        contents: dict[Archived, bytes | None] = dict.fromkeys(group)
+        contents: dict[Archived, BinaryIO | None] = dict.fromkeys(group)
         await _for_each(group, fetch)
         merges, finished = merge_group(contents), {each.path for each in group}
         while merge := await self._run_sync(partial(next, merges, None)):

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
-from io import BytesIO
-from typing import Final
+from typing import BinaryIO, Final
 
 import attrs
 from msgspec.structs import replace
@@ -101,7 +100,7 @@ class Merge:
         return attrs.evolve(merged, size=len(content)), content
 
 
-def merge_group(contents: Mapping[Archived, bytes | None]) -> Iterator[Merge]:
+def merge_group(contents: Mapping[Archived, BinaryIO | None]) -> Iterator[Merge]:
     """Yield the merges of a result of ``plan_merges``, with the *contents* of its segments. None is a missing one.
 
     They end before a damaged segment, which may have the name that a merge of the later ones would get.
@@ -128,9 +127,8 @@ def merge_group(contents: Mapping[Archived, bytes | None]) -> Iterator[Merge]:
         yield merge
 
 
-def _decode(segment: Archived, content: bytes) -> tuple[SegmentHeader, list[Entry]] | None:
+def _decode(segment: Archived, file: BinaryIO) -> tuple[SegmentHeader, list[Entry]] | None:
     with suppress(CorruptRecord, FormatTooNew):
-        file = BytesIO(content)
         header, entries = read_header(file, SegmentHeader), read_entries(file)
         if (header.first, header.last, len(entries)) == (segment.first, segment.last, segment.last - segment.first + 1):
             return header, entries
