@@ -154,7 +154,7 @@ class Instance:
 
     async def read(self):
         model, bucket, expected = self.model, self.node.bucket("keys"), set(self.model.seen)
-        if expected and self.random.random() < 0.5:
+        if expected and self.read_at > -inf and self.random.random() < 0.5:
             found = expected - {key for key in [next(reversed(model.seen))] if await bucket.get(key) is None}
         else:
             found = {key.decode() async for key in bucket.keys()}  # noqa: SIM118  # not a dict
@@ -378,10 +378,10 @@ class Deployment:
         """A segment arrives after a successor has restored, and a job reads it. The successor's may arrive later."""
 
         async def hold_segment(instance):
-            machine, held = self._disturb(instance), len(self.host.in_flight)
+            machine = self._disturb(instance)
             machine.delay_rate, machine.delayed = 1, ".segment"
             with trio.move_on_after(3):
-                while len(self.host.in_flight) == held:
+                while not machine.requests["delayed"]:
                     await trio.sleep(0.05)
             if self.random.random() < 0.5:
                 instance.kill()
@@ -393,7 +393,7 @@ class Deployment:
         snapshot = self._copy(first.data)
         await hold_segment(first)
         late = self.host.in_flight[:1]
-        kind = self.random.choice([None, "reader", "held writer", "copy"])
+        kind = self.random.choice([None, "reader", "held writer", "held writer", "copy"])
         if kind == "held writer":
             await hold_segment(self._start(self._new_disk(), is_writer=True))
         elif kind:

@@ -234,9 +234,11 @@ class Deployment:
         self.key_count += 1
         key = f"key{self.key_count}"
         if self.random.random() < 0.5:
+            began_at = self.world.time()
             await node.bucket("tokens").set(key, b"1", ttl=TTL_S)
-            self.deadlines[key] = self.world.time() + TTL_S
             await node.queue(key).put(b"", delay=TTL_S)
+            if self.world.time() - began_at < 0.5:  # A TTL begins before its upload, which may be repeated.
+                self.deadlines[key] = began_at + TTL_S
         self.states.append(state._replace(keys=state.keys | {key}))
         # The ids of clients' sessions are revisions too.
         self.check_number("revision", await node.bucket("keys").set(key, b""))

@@ -301,6 +301,7 @@ class Bucket:
         world, machine = self._world, current_machine.get()
         if machine.delay_rate and file.name.endswith(machine.delayed) and world.random.random() < machine.delay_rate:
             world.in_flight.append(take_effect)
+            machine.requests["delayed"] += 1
             raise OSError("kind: Timeout")
         take_effect()
 

@@ -17,6 +17,7 @@ import attrs
 import trio
 
 import huton
+from huton._runtime.backups.outdated import HANDOVER_WAIT_S
 from huton._runtime.shared.deployments import SETTLE_S
 from huton.config import restores_on_start
 from tests.guarantees.fencing.restores import restore_keys
@@ -321,10 +322,16 @@ class Directory:
             if program.is_open:
                 self._check_settings(program)
             elif (since := program.process.started_at if program.opened_at == inf else program.asked_at) < inf:
+                since += HANDOVER_WAIT_S * (program.opened_at == inf and self._has_met_unprotected_node(program))
                 assert self.now - since < self._patience_s(since), f"a program opens and closes in time: {program}"
         if not self.running and (nodes := self.host.nodes):
             since = max(each.process.ended_at for each in self.programs)
             assert self.now - since < self._patience_s(since), f"every process ends: {nodes}"
+
+    def _has_met_unprotected_node(self, program):
+        """Return whether *program* has had to wait for a node to adopt its restore on start."""
+        nodes = [each for each, _ in self.owners if each.ended_at >= program.process.started_at]
+        return program.has_restore and not all(restores_on_start(each.config) for each in nodes)
 
     def _patience_s(self, since):
         last = max((each.end for each in self.periods if each.kind in ("outage", "hang")), default=-inf)
@@ -351,6 +358,8 @@ class Directory:
         since = program.process.started_at
         if isinstance(error, huton.NoLeader) or "has not finished" in str(error):
             is_expected = self.had(since, "hang")
+        elif "so a write would not be stored" in str(error):
+            is_expected = self._has_met_unprotected_node(program)
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
