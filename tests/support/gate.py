@@ -153,7 +153,12 @@ SAFEGUARDS = {
     "durable writes": "runtime/backups/test_fence.py::test_a_write_is_invisible_until_the_storage_has_it",
     "fenced instance": "runtime/backups/test_fence.py::test_a_later_start_fences_the_writes",
     "resumption": "runtime/backups/test_fence.py::test_an_instance_resumes_after_jobs_that_only_read[a-s3]",
-    "overlapping instances": "guarantees/fencing/test_histories.py::test_every_acknowledged_write",
+    "overlapping instances": (
+        "guarantees/fencing/test_histories.py::test_every_acknowledged_write_is_restorable_at_every_instant[0]"
+    ),
+    "merges of segments": (
+        "core/archive/test_merge.py::test_failed_merges_and_a_fenced_one_lose_no_entry_and_move_no_time[seeds0]"
+    ),
     "no restore over writes": (
         "guarantees/restore_on_start/test_lifecycle.py::test_directory_that_took_a_write_is_never"
     ),
