@@ -262,7 +262,7 @@ class Admission:
 
     def _quorum_room(self, stored: int) -> int:
         """Return how much more a quorum can save, if this member has *stored* bytes."""
-        quorums = self._raft.state.quorums
+        quorums = self._raft.quorums
         if quorums is not self._quorums:
             self._quorums, self._quorum_capacity = quorums, UNLIMITED
             for voters in quorums:
