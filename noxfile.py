@@ -251,6 +251,16 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "python -m tests.guarantees.restore_on_start",
         nightly=Form(lambda number: f"{seeds(400)(number)} --minutes 2", 2.5),
     ),
+    "fencing": Check(
+        "Searches for a history in which overlapping instances lose a write or serve a stale read.",
+        "python -m tests.guarantees.fencing",
+        nightly=Form(lambda number: f"{seeds(400)(number)} --minutes 3", 3.5),
+    ),
+    "broken-fencing": Check(
+        "Breaks each rule of fencing, and expects that search to find a violation.",
+        "python -m tests.guarantees.fencing.broken",
+        nightly=Form(in_turn(tables("tests/guarantees/fencing/mutants.toml"), 2), 1.5),
+    ),
     "shared-directory": Check(
         "Searches for a history in which the programs on a shared directory break a promise.",
         "python -m tests.guarantees.shared_directory",
