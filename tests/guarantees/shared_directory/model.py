@@ -358,7 +358,7 @@ class Directory:
         since = program.process.started_at
         if isinstance(error, huton.NoLeader) or "has not finished" in str(error):
             is_expected = self.had(since, "hang")
-        elif "so a write would not be stored" in str(error):
+        elif "so a write would not be stored" in str(error) and program.kind != "broken":
             is_expected = self._has_met_unprotected_node(program)
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
