@@ -365,7 +365,9 @@ class Directory:
         elif "is not restored" in str(error):
             is_expected = not self.is_restored or self.had(since, "outage")
         else:
-            is_expected = program.has_restore and (self.may_be_outdated or self.had(since - 2, "outage"))
+            # A program without these settings may be waiting for a node that has them.
+            has_met_restore = program.has_restore or str(error).startswith("restore: ")
+            is_expected = has_met_restore and (self.may_be_outdated or self.had(since - 2, "outage"))
         assert is_expected, f"open fails only with a cause: {program} got {error!r}"
 
     def check_close(self, program):
