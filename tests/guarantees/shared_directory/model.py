@@ -358,14 +358,16 @@ class Directory:
         since = program.process.started_at
         if isinstance(error, huton.NoLeader) or "has not finished" in str(error):
             is_expected = self.had(since, "hang")
-        elif "so a write would not be stored" in str(error):
+        elif "so a write would not be stored" in str(error) and program.kind != "broken":
             is_expected = self._has_met_unprotected_node(program)
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
             is_expected = not self.is_restored or self.had(since, "outage")
         else:
-            is_expected = program.has_restore and (self.may_be_outdated or self.had(since - 2, "outage"))
+            # A program without these settings may be waiting for a node that has them.
+            has_met_restore = program.has_restore or str(error).startswith("restore: ")
+            is_expected = has_met_restore and (self.may_be_outdated or self.had(since - 2, "outage"))
         assert is_expected, f"open fails only with a cause: {program} got {error!r}"
 
     def check_close(self, program):
