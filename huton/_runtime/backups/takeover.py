@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -25,13 +25,14 @@ from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.restore import InitialState, Origin, read_origin, restore_error, save_origin
 from huton._util.system.loggers import get_logger
 from huton.config import Config
-from huton.core.archive.commits import find_pending, fork_point
+from huton.core.archive.commits import find_pending, fork_point, list_claims
+from huton.core.archive.history import TIMELINES
 from huton.core.archive.plan import choices, conflicts
 from huton.core.archive.prefix import survey_prefix
 from huton.core.archive.standing import LocalData, Standing, has_skipped_restore
 from huton.core.archive.survey import Survey
 from huton.core.storage.interface import Storage
-from huton.errors import ConfigError, FormatTooNew
+from huton.errors import ConfigError, Fenced, FormatTooNew
 
 log: Final = get_logger("huton.backup")
 
@@ -52,15 +53,24 @@ def reporting_errors(fence: Fence) -> Iterator[None]:
         raise ConfigError(f"restore: {fence.store.url}: {error}") from error
 
 
-async def check_directory(config: Config, env: Env, storage: Storage, fence: Fence) -> Storage:
+async def check_directory(config: Config, env: Env, storage: Storage, fence: Fence, *, is_restart: bool) -> Storage:
     """Return *storage*, for which *fence* then has a claim, or an empty one if a restore must replace it.
 
+    Args:
+        is_restart: whether huton itself replaces the process of a running instance, which must not fence a later one.
+
     Raises:
+        Fenced: this is such a restart, and a later instance has started.
         ConfigError: the backup storage failed, or the directory can neither continue nor be replaced.
         StorageError: the disk failed.
     """
     if storage.cluster_info is None:
         return storage
+    record = await fence.read_record(storage.cluster_info.cluster_id.hex(), storage.log_bounds.hard_state.term)
+    if is_restart and record is not None:
+        with reporting_errors(fence), suppress(FileNotFoundError):  # The survey tells a lost mount from an empty one.
+            if list_claims(await fence.store.names(TIMELINES))[-1:] > [record.claim]:
+                raise Fenced(f"a later instance has started from {fence.store.url}")
     await verify_state(env, storage)
     local = await read_stopped(config, env, storage)
     if local is None:
@@ -69,7 +79,6 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
             "node: remove the restore option"
         )
     origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
-    record = await fence.read_record(local.cluster_id, storage.log_bounds.hard_state.term)
     with reporting_errors(fence):
         survey, standing = await compare(fence.store, local)
         is_latest = record is not None and record.claim == max(survey.claims, default="") and not standing.is_outdated

@@ -210,6 +210,23 @@ def test_a_start_that_fails_on_a_port_fences_nobody(port, monkeypatch):
         assert not failing.requests
 
 
+def test_a_start_whose_ports_collide_with_each_other_fences_nobody(monkeypatch):
+    async def listen_once(network, host, port, listen=Network.listen):
+        if port in network._listeners:
+            raise OSError("the port is taken")
+        return await listen(network, host, port)
+
+    @Setup().run
+    async def _(deployment):
+        await start(deployment, "a")
+        failing = Machine(deployment.world)
+        monkeypatch.setattr(Network, "listen", listen_once)
+        with pytest.raises(huton.ConfigError, match="http: cannot listen"):
+            await failing.start(**deployment.settings, bind=failing.address, http=failing.address)
+
+        assert not failing.requests
+
+
 def test_a_start_that_fails_after_its_claim_lets_the_earlier_instance_resume():
     @Setup().run
     async def _(deployment):
