@@ -130,48 +130,34 @@ class BackupScheduler:
         """End the schedule, and write the final backup. Log and return any failure. This cannot be cancelled.
 
         Args:
-            drain_writes: makes the node refuse new writes, and waits for the pending ones.
-            ship_log: see ``_flush``.
+            drain_writes: makes a sole member refuse new writes, and waits for the pending ones.
+            ship_log: completes the continuous backup. If it returns True, no other backup is needed.
         """
         self._is_finished = True
-        with trio.CancelScope(shield=True):
-            reason = await self._flush(ship_log, drain_writes)
-        if reason is None:
-            return None
-        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
-        log.error("%s", failure)
-        return failure
-
-    async def _flush(
-        self, ship_log: Callable[[], Awaitable[bool]] | None, prepare: Callable[[], Awaitable[None]] | None = None
-    ) -> str | None:
-        """Back up the writes so far. Return the reason for a failure.
-
-        Args:
-            ship_log: completes the continuous backup. If it returns True, no other backup is needed.
-            prepare: a sole member calls this once the scheduler has stopped.
-        """
         reason: str | None = f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
         file = None
-        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S):
+        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
             try:
                 status = self._backend.status()
-                is_alone = len(status.members) == 1
                 self._scope.cancel()
-                if is_alone and prepare is not None:
-                    await prepare()
+                if len(status.members) == 1:
+                    await drain_writes()
                 async with self._running:
                     # A follower leaves this to its leader, so that a rolling restart does not wait for each member.
                     if status.leader in (None, self._backend.name) and not (ship_log and await ship_log()):
                         file = await self._write_final()
             except Exception as error:
-                return self._describe(error)
-            conflict = self._describe_conflict()
-            reason = conflict and self._at_target(conflict)
-            if file is not None:
-                async with self._running:
+                reason = self._describe(error)
+            else:
+                conflict = self._describe_conflict()
+                reason = conflict and self._at_target(conflict)
+                if file is not None:
                     await self._delete_old(self._target.trim, file)
-        return reason
+        if reason is None:
+            return None
+        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
+        log.error("%s", failure)
+        return failure
 
     async def prune_overdue(self) -> None:
         """Delete the backups that the current interval's scheduled backup would have deleted, had it finished."""

@@ -271,7 +271,7 @@ class Shipper:
             self._host.start_soon(partial(check, audit))
 
     async def flush(self) -> bool:
-        """Make ``run`` ship at once until ``end_flush``. Return whether the writes so far became restorable."""
+        """Make ``run`` ship at once until ``maintain``. Return whether the writes so far became restorable."""
         self._errors.clear()
         if self.has_base and not await self._try(SEGMENT, self._list) and self.has_found_copy:
             return False  # Another copy's segments may hide those that were shipped.
@@ -282,14 +282,11 @@ class Shipper:
             await self._host.sleep(self._poll_ns // 10)
         return self._restorable >= index
 
-    def end_flush(self) -> None:
-        self._is_flushing = False
-
     async def maintain(self) -> None:
         """After the last flush, store an overdue base and prune. A short-lived node has no other time for that."""
         was_writing = self._is_writing_base
         await self._wait_for_base()
-        self.end_flush()
+        self._is_flushing = False
         if self.has_base and not self._errors and (was_writing or self._is_base_due()):
             self._is_writing_base = True
             await self._renew_base()
