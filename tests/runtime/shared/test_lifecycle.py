@@ -13,7 +13,6 @@ from huton._runtime.shared.lifecycle import (
     STOPPING_S_MAX,
     AskForHeir,
     AskForSuccessor,
-    Departure,
     Exit,
     HandOver,
     Heir,
@@ -84,14 +83,14 @@ def test_node_that_has_failed_stays_stopped() -> None:
     node.failed()
     node.opened()
 
-    assert (node.wait(20), node.release(has_live_client=True)) == ({}, Departure.EXIT)
+    assert (node.wait(20), node.release(has_live_client=True)) == ({}, True)
 
 
 def test_node_does_nothing_more_after_its_last_program_has_released_it() -> None:
     node = Node(UPGRADED)
     assert node.wait(SETTLE_S)
-    assert node.release(has_live_client=True) is Departure.CONTINUE
-    assert node.release(has_live_client=False) is Departure.EXIT
+    assert not node.release(has_live_client=True)
+    assert node.release(has_live_client=False)
 
     assert (node.wait(20), node.successor_ready(UPGRADED)) == ({}, None)
 

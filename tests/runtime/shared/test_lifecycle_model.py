@@ -30,7 +30,6 @@ from huton._runtime.shared.lifecycle import (
     HEIR_DELAY_S,
     AskForHeir,
     AskForSuccessor,
-    Departure,
     Exit,
     Heir,
     Lifecycle,
@@ -153,7 +152,7 @@ class Directory(RuleBasedStateMachine):
         assert bool(handover.warning) == bool(old.target and not successor.target), "backups never end silently"
         self.moves += 1
         assert self.moves <= len(self.programs), "the node does not alternate"
-        assert self.lifecycle.release(has_live_client=False) is not Departure.EXIT, "clients are away in a handover"
+        assert not self.lifecycle.release(has_live_client=False), "clients are away in a handover"
         if successor.is_broken:
             assert self.lifecycle.successor_failed() == successor.deployment
             self.lifecycle.opened()
@@ -190,9 +189,9 @@ class Directory(RuleBasedStateMachine):
     @rule(index=st.integers(0, 2), seconds=st.sampled_from([30, 1]))
     def close(self, index, seconds):
         self.detach(index)
-        departure = self.lifecycle.release(has_live_client=bool(self.programs))
-        assert (departure is Departure.EXIT) == (not self.programs), "only the last program ends the node"
-        if departure is Departure.EXIT:
+        exits = self.lifecycle.release(has_live_client=bool(self.programs))
+        assert exits == (not self.programs), "only the last program ends the node"
+        if exits:
             self.node = self.lifecycle = None
         self.wait(seconds)
 
