@@ -101,7 +101,13 @@ class Instance:
 
     @property
     def is_starting(self):
-        return self.process.is_running and self.node is None
+        return self.process.is_running and self.node is None and not self.waits_for_successor
+
+    @property
+    def waits_for_successor(self):
+        """Whether its shared node was fenced before it was ready. ``open`` then waits, as without a quorum."""
+        told = [each.getMessage() for each in self.process.records]
+        return self.is_shared and self.node is None and any("the end of a later instance" in each for each in told)
 
     def close(self):
         self._stop.set()
@@ -154,7 +160,7 @@ class Instance:
 
     async def read(self):
         model, bucket, expected = self.model, self.node.bucket("keys"), set(self.model.seen)
-        if expected and self.random.random() < 0.5:
+        if expected and self.read_at > -inf and self.random.random() < 0.5:
             found = expected - {key for key in [next(reversed(model.seen))] if await bucket.get(key) is None}
         else:
             found = {key.decode() async for key in bucket.keys()}  # noqa: SIM118  # not a dict
@@ -249,7 +255,9 @@ class Deployment:
     async def settle(self):
         """All faults end. Some instance then serves, or a new one does."""
         await self.repair()
-        await self._wait_until(lambda: all(each.is_open for each in self.running), "each start and close ends")
+        await self._wait_until(
+            lambda: all(each.is_open or each.waits_for_successor for each in self.running), "each start and close ends"
+        )
         since, last = self.host.now, await self._open(self._new_disk(), is_writer=True)
         await self._wait_until(lambda: last.written_at > since or not last.is_open, "the latest start serves")
 
@@ -378,10 +386,10 @@ class Deployment:
         """A segment arrives after a successor has restored, and a job reads it. The successor's may arrive later."""
 
         async def hold_segment(instance):
-            machine, held = self._disturb(instance), len(self.host.in_flight)
+            machine = self._disturb(instance)
             machine.delay_rate, machine.delayed = 1, ".segment"
             with trio.move_on_after(3):
-                while len(self.host.in_flight) == held:
+                while not machine.requests["delayed"]:
                     await trio.sleep(0.05)
             if self.random.random() < 0.5:
                 instance.kill()
@@ -393,7 +401,7 @@ class Deployment:
         snapshot = self._copy(first.data)
         await hold_segment(first)
         late = self.host.in_flight[:1]
-        kind = self.random.choice([None, "reader", "held writer", "copy"])
+        kind = self.random.choice([None, "reader", "held writer", "held writer", "copy"])
         if kind == "held writer":
             await hold_segment(self._start(self._new_disk(), is_writer=True))
         elif kind:
