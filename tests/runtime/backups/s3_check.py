@@ -279,7 +279,7 @@ def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes)
                 db.bucket("b").set("other", b"")
         finally:
             s3.proxy.released.set()
-        with pytest.raises(huton.ConfigError, match="a later instance has started|claim is missing"):
+        with pytest.raises(huton.ConfigError, match=r"a later instance has started|claim is missing"):
             slower.result()
 
 
