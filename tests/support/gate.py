@@ -97,7 +97,7 @@ DEFERRED = (
     *_files("system/web_servers", "upgrade workers"),
     *_files("tasks", """
         blocks branches deployments enqueues fixture fixture_with_others functions history hooks limits limits_model
-        migration path_check pools retries speculation tries values worker
+        migration path_check pools retries speculation timeouts tries values worker
     """),
     "api/queues/test_periodic.py::test_each_slot_is_enqueued_once_under_faults",
     "api/queues/test_tries.py::test_backlog_that_filled_the_store_drains_with_its_writes_and_further_jobs",
@@ -113,9 +113,6 @@ SAFEGUARDS = {
     "sync before the reply": "system/cluster/test_durability.py",
     "votes wait for the disk": "core/raft/test_durability.py",
     "journal": "lmdb/test_kill.py",
-    "receipts of blocking pops": (
-        "server/redis/test_receipts.py::test_an_unconfirmed_pop_returns_unless_pops_are_at_most_once"
-    ),
     "retries apply once": "core/replica/requests/test_exactly_once.py",
     "unknown outcome in Redis": "server/redis/test_server.py::test_write_with_unknown_outcome_gets_outcomeunknown",
     "held replies of scripts": (
@@ -265,7 +262,7 @@ FEATURES = {
     "broker for Celery, RQ, Dramatiq and Huey": ["server/redis/test_broker.py"],  # And the session `queues`.
     "Sentinel": ["server/redis/test_sentinel.py::test_clients_learn_of_the_other_agents_and_of_their_loss"],
     "copies your data from Redis": ["cli/commands/test_redis_copy.py"],
-    "one key and one configuration": ["system/cluster/test_access.py", "runtime/node/test_port_secrets.py"],
+    "one key and one configuration": ["system/cluster/test_access.py"],
     "Autopilot": ["system/cluster/test_fleet.py::test_a_paused_member_is_removed_and_joins_again"],
     "continuous backup": [
         "runtime/backups/",
