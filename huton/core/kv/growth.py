@@ -13,7 +13,7 @@ import msgspec
 
 from huton._util.pacing import CURRENT, pace
 from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command, frees_space
-from huton.core.kv.coordination.locks import LockCommand
+from huton.core.kv.coordination.locks import ForceRelease, LockCommand, Release, Renew, Withdraw
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.declarations import LogCommand
 from huton.core.kv.limits import LIMITS, VALUE_BYTES_CAP
@@ -82,6 +82,7 @@ def _tags(kinds: type | tuple[type, ...]) -> frozenset[bytes]:
     )
 
 
+_FREEING_LOCK_TAGS: Final = _tags((Renew, Release, Withdraw, ForceRelease))
 _ONE_KEY_TAGS: Final = _tags(_ONE_KEY) | _tags(LockCommand)
 _PLAIN_TAGS: Final = _ONE_KEY_TAGS | _tags(_PLAIN)
 _CALL_TAGS: Final = frozenset([msgspec.msgpack.encode(Call.__struct_config__.tag)])
@@ -101,6 +102,8 @@ class KeyValueGrowth:
     def bound(self, commands: Sequence[bytes], size: int, stored: int) -> int:
         # Pipelines of ordinary commands take the first two paths, which run no bytecode for each command.
         tags = set(map(_tag, commands))
+        if tags <= _FREEING_LOCK_TAGS:
+            return 0
         elements = len(commands) if tags <= _ONE_KEY_TAGS else _count_plain_words(commands) if tags == _CALL_TAGS else 0
         created = rewritten = 0
         if not elements:

@@ -20,6 +20,7 @@ from huton.core.kv.commands import (
     TransactionCommand,
     encode_command,
 )
+from huton.core.kv.coordination.locks import ForceRelease, Release, Renew, Withdraw
 from huton.core.kv.growth import KeyValueGrowth
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.redis.command_table import TABLE
@@ -103,6 +104,15 @@ def test_deletes_have_no_bound_and_are_never_refused() -> None:
     harness.apply(Set(b"b", b"k", bytes(MIB)))
     assert GROWTH.bound([delete], len(delete), MIB) == 0
     assert GROWTH.start_trial(harness.state, PAGE, lambda: False).run(context(), delete, 0, lambda *_: False)
+
+
+@pytest.mark.parametrize(
+    "command", [Renew(b"l", bytes(16), 1), Release(b"l", bytes(16)), Withdraw(b"l", bytes(16)), ForceRelease(b"l", 1)]
+)
+def test_renewals_and_releases_of_locks_need_no_room(command: Command) -> None:
+    """Otherwise they would wait behind a long trial, and the lock would expire."""
+    encoded = encode_command(command)
+    assert GROWTH.bound([encoded], len(encoded), MIB) == 0
 
 
 def test_a_value_that_is_written_repeatedly_counts_once() -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from huton._util.pacing import Interrupted
 from huton.core.kv.commands import Clear, Command, Set, TransactionCommand, encode_command, frees_space
+from huton.core.kv.coordination.locks import Renew
 from huton.core.kv.growth import KeyValueGrowth
 from huton.core.kv.keyspace import get_record
 from huton.core.kv.machine import KeyValueMachine
@@ -235,10 +236,11 @@ def start_long_trial() -> tuple[QuotaCluster, OneSlice, list[tuple[NodeId, int]]
     return cluster, pacer, requests
 
 
-def test_only_other_sessions_that_need_no_room_overtake_a_long_trial() -> None:
+@pytest.mark.parametrize("command", [call("DEL", "first"), Renew(b"lock", bytes(16), 1)])
+def test_only_other_sessions_that_need_no_room_overtake_a_long_trial(command: Command) -> None:
     cluster, _, requests = start_long_trial()
     leader, sender, other = cluster.order
-    overtaking = cluster.write(other, call("DEL", "first"))
+    overtaking = cluster.write(other, command)
     requests += cluster.write(sender, call("DEL", "s1")) + cluster.write(other, Set(b"b", b"k", b""))
     assert cluster.outcomes(overtaking) == [True]
     assert [cluster.answer(*request) for request in requests] == [None] * 3
