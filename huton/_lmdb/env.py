@@ -358,7 +358,7 @@ def _open(path: Path, map_size_bytes: int, readahead: bool, *, is_read_only: boo
         if isinstance(translated, OSError) and translated.errno == errno.ENOMEM:
             message = (
                 f"not enough address space to map {map_size_bytes >> 20} MiB: raise the process limit (ulimit -v) "
-                "or, if there is none, reduce --quota-mib (Config.map_size_bytes)"
+                "or, if there is none, reduce map_size_bytes"
             )
             raise OSError(errno.ENOMEM, message, str(path)) from error
         raise translated from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import inspect
 import json
 import math
@@ -211,12 +212,23 @@ def test_a_node_starts_with_one_warning_for_a_capped_size(
         ("join, expect: set only one: join= joins", "--join, --expect: set only one: --join joins"),
         ('pass autopilot=True, expect=1 or join="[::1]:7420".', "pass --autopilot, --expect 1 or --join [::1]:7420."),
         ("client_token: set backup_dir too (or take_over)", "--token-file: set --backup-dir too (or --take-over)"),
+        ("different secrets (peer_secret=): use one", "different secrets (--peer-secret-file): use one"),
         ("set peer_secret (--peer-secret-file)", "set --peer-secret-file"),
         ("data: /srv/backup_dir, backup_dir/a, 'cluster_id', s3://a?name=1 and shared=False have no peers", None),
     ],
 )
 def test_the_agent_names_its_options_in_errors(message: str, expected: str | None) -> None:
     assert with_options(message) == (expected or message)
+
+
+def test_an_error_of_the_system_names_options_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOMEM, "reduce map_size_bytes", "data")
+
+    monkeypatch.setattr("huton._server.agent.run_agent", fail)
+    result = CliRunner().invoke(main, ["agent", "--name=a", "--data-dir=data", "--bootstrap"])
+
+    assert "reduce --map-size-bytes: data" in result.stderr
 
 
 def test_a_log_keeps_words_that_may_come_from_clients() -> None:

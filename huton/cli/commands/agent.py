@@ -218,4 +218,5 @@ def agent(
     except (StorageError, RemoteError) as error:
         exit_with_error(EXIT_FAILED, with_options(str(error)))
     except OSError as error:
-        exit_with_error(EXIT_FAILED, f"{error.strerror}: {error.filename}" if error.filename else str(error))
+        reason = with_options(str(error.strerror))
+        exit_with_error(EXIT_FAILED, f"{reason}: {error.filename}" if error.filename else str(error))

@@ -14,7 +14,7 @@ from huton._util.cli_output import exit_with_error
 from huton._util.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType, env_option
 from huton.cli.output import json_option, print_json
-from huton.cli.setting_options import read_settings, setting_options
+from huton.cli.setting_options import read_settings, setting_options, with_argument_options
 from huton.config import Config, load_tls
 from huton.errors import ConfigError, StorageError
 
@@ -168,7 +168,7 @@ def _check_quorum_lost(newest: SalvagedDirectory, config: Config) -> str:
     others = [member for member in known_members(newest) if member.id != local_id]
     replies = trio.run(partial(probe_members, config, local_member(newest), newest.cluster_info.cluster_id, others))
     for reply in replies:
-        _echo(f"{reply.member.id.partition('#')[0]} at {reply.member.address}: {reply.text}")
+        _echo(f"{reply.member.id.partition('#')[0]} at {reply.member.address}: {with_argument_options(reply.text)}")
     reachable = [reply.member.id for reply in replies if reply.is_alive]
     if is_quorum(newest, reachable):
         return (

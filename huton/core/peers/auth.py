@@ -77,7 +77,7 @@ class PeerAuth:
             NotCertified: the name is not on the allowlist.
         """
         if not self.allows(node):
-            raise NotCertified(f"{member_name(node)!r} is not an allowed member name (--allow-member)")
+            raise NotCertified(f"{member_name(node)!r} is not an allowed member name (allow_members=)")
 
     def check_member_san(self, connection: PeerConnection, node: NodeId) -> None:
         """Check that the certificate that *node* presented on *connection* is one for members.
@@ -89,7 +89,7 @@ class PeerAuth:
         if required is not None and required.lower() not in map(str.lower, connection.certificate_names or ()):
             raise NotCertified(
                 f"the certificate of {member_name(node)!r} is not for members: it lacks the DNS name {required} "
-                "(--member-san)"
+                "(member_san=)"
             )
 
     # ------------------------------------------------------------------ dialer
@@ -129,11 +129,11 @@ class PeerAuth:
             if hello.nonce is None:
                 return None
             raise NotCertified(
-                f"{hello.node} has a --peer-secret-file, but {me} has none: use the same secret on all members"
+                f"{hello.node} has a secret (peer_secret=), but {me} has none: use the same secret on all members"
             )
         if hello.nonce is None:
             raise NotCertified(
-                f"{me} has a --peer-secret-file, but {hello.node} has none: use the same secret on all members"
+                f"{me} has a secret (peer_secret=), but {hello.node} has none: use the same secret on all members"
             )
         connection.nonces = (hello.nonce, self._new_nonce())
         return Challenge(connection.nonces[1])
@@ -156,7 +156,7 @@ class PeerAuth:
             raise FrameError("received an unexpected signed handshake")
         if not hmac.compare_digest(sealed.mac, self._mac(side, connection, sealed.said)):
             raise NotCertified(
-                "the two nodes have different secrets: --peer-secret-file must contain the same secret on all members"
+                "the two nodes have different secrets (peer_secret=): use the same secret on all members"
             )
         connection.is_authenticated = True
         message = decode_handshake(sealed.said)

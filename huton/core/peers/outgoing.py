@@ -308,8 +308,7 @@ class OutgoingConnections:
         if self._auth.has_secret and not connection.is_authenticated:
             raise NotCertified(
                 f"{hello.node} did not authenticate, but {self._identity.me.id} requires a secret: start it "
-                "with the same --peer-secret-file as all members, on a huton version that supports this "
-                "option"
+                "with the same peer_secret= as all members"
             )
         self._identity.check_outgoing(now, connection, hello, purpose.expected)
         if isinstance(purpose, PeerLink) and self._clone_detector.is_new_process(hello):

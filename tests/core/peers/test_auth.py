@@ -15,7 +15,7 @@ from huton.errors import FrameError, NotCertified
 from huton.sim.tcp.streams import SimSocket
 from tests.core.peers.world import CLUSTER, SECOND, PeerWorld
 
-OPTION = "--peer-secret-file"
+OPTION = "peer_secret="
 
 
 def test_members_with_the_same_secret_connect() -> None:
