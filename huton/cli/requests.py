@@ -25,6 +25,7 @@ from huton.cli.options import (
     PathType,
     env_option,
 )
+from huton.cli.setting_options import with_argument_options
 from huton.config import Address, load_client_tls
 from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown, PermissionDenied
 
@@ -107,17 +108,23 @@ def client_options(command: Callable[..., None]) -> Callable[..., None]:
     return with_client
 
 
+def word_for_node(advice: str) -> str:
+    """Return a node's *advice* with the agent's options, unless ``--data-dir`` names the node, as for a program's."""
+    context = click.get_current_context(silent=True)
+    return advice if context is None or context.params.get("data_dir") else with_argument_options(advice)
+
+
 @contextmanager
 def _exit_on_error() -> Iterator[None]:
     """Print any huton error raised in the block, and exit with the matching exit code."""
     try:
         yield
     except (ConfigError, InvalidRequest, PermissionDenied) as error:
-        exit_with_error(EXIT_USAGE, str(error))
+        exit_with_error(EXIT_USAGE, word_for_node(str(error)))
     except OutcomeUnknown as error:
         exit_with_error(EXIT_OUTCOME_UNKNOWN, f"{error} (the write may or may not have been applied)")
     except HutonError as error:
-        exit_with_error(EXIT_UNAVAILABLE, f"{error}")
+        exit_with_error(EXIT_UNAVAILABLE, word_for_node(str(error)))
 
 
 bucket_option: Final = env_option(

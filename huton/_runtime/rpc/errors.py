@@ -50,7 +50,10 @@ def solve_challenge(challenge: ClientChallenge, token: str | None) -> ClientProo
         NotCertified: *token* is None.
     """
     if token is None:
-        raise errors.NotCertified("this cluster requires a client token, but none was given: pass token=")
+        raise errors.NotCertified(
+            "this cluster requires a client token, but none was given: pass token=. If the members have only a "
+            "password, pass that"
+        )
     return ClientProof(compute_proof(token, challenge.nonce))
 
 

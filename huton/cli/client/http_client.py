@@ -668,6 +668,8 @@ class NodeClient:
             raise self._protocol_error(f"status {response.status}") from None
         if code == "not-found":
             return response
+        if response.status == http.HTTPStatus.UNAUTHORIZED:
+            message += ". This command sends the token in --token-file"
         if 400 <= response.status < 500 and code not in _ERROR_TYPES:
             raise InvalidRequest(message)
         raise _ERROR_TYPES.get(code, RequestError)(message)

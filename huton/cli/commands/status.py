@@ -14,7 +14,7 @@ from huton._util.version import DATA_VERSION, oldest_release
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
-from huton.cli.requests import BUCKET_DEFAULT, client_options
+from huton.cli.requests import BUCKET_DEFAULT, client_options, word_for_node
 from huton.errors import HutonError, InvalidRequest, NoLeader, PermissionDenied
 
 POLL_INTERVAL_S: Final = 0.1
@@ -125,13 +125,13 @@ def _print_rollback(node_status: dict[str, Any]) -> None:
 
 def _join_obstacle(node_status: dict[str, Any]) -> str:
     reason = node_status.get("waiting_for")
-    return f"waiting for {reason}" if reason else "see its log for the nodes that it is waiting for"
+    return f"waiting for {word_for_node(reason)}" if reason else "see its log for the nodes that it is waiting for"
 
 
 def _copy_obstacle(node_status: dict[str, Any]) -> str | None:
     """Return what the node is waiting for, if a copied data directory keeps it from electing a leader."""
     reason: str = node_status.get("waiting_for") or ""
-    return reason if "is a copy" in reason else None
+    return word_for_node(reason) if "is a copy" in reason else None
 
 
 def _lacks_quorum(members: list[dict[str, Any]]) -> bool:

@@ -60,6 +60,15 @@ def test_error_response_is_read_after_send_fails() -> None:
         client.set("b", b"k", LARGE_VALUE)
 
 
+def test_a_missing_token_names_the_option() -> None:
+    def refuse(connection: socket.socket) -> None:
+        read(connection, b"\r\n\r\n")
+        connection.sendall(ERROR_RESPONSE.replace(b"413 Content Too Large", b"401 Unauthorized"))
+
+    with server(refuse) as client, pytest.raises(InvalidRequest, match="--token-file"):
+        client.get("b", b"k")
+
+
 def test_partially_sent_request_raises_unreachable() -> None:
     """An agent never executes an incomplete request, so the outcome is known."""
     silent = server(lambda connection: read(connection, b"\r\n\r\n"))

@@ -13,7 +13,7 @@ from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.client.http_client import HttpClient
 from huton.cli.commands.status import _print_rollback
 from huton.config import Config
-from huton.errors import HutonError
+from huton.errors import AdminRequestRefused, HutonError
 from huton.sync import open_node
 from tests.cli.readiness import wait_for_reason
 from tests.support.agents import free_addresses, make_agents, stop_on_exit
@@ -90,6 +90,25 @@ def test_status_marks_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> No
         "b  127.0.0.1:1  does not answer",
         "c  127.0.0.1:1",
     ]
+
+
+@pytest.mark.parametrize(("has_directory", "advice"), [(False, "pass --expect 1"), (True, "pass expect=1")])
+def test_advice_names_the_options_of_an_agent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_directory: bool, advice: str
+) -> None:
+    """A program's node, which ``--data-dir`` reaches, keeps the keywords of ``open``."""
+
+    def refuse(*_: object, **__: object) -> None:
+        raise AdminRequestRefused("pass expect=1")
+
+    said = EMPTY_STATUS | {"state": "joining", "waiting_for": "a peer: pass expect=1"}
+    for client in HttpClient, DirectoryClient:
+        monkeypatch.setattr(client, "status", lambda _: said)
+        monkeypatch.setattr(client, "add_member", refuse)
+    options = ["--data-dir", str(tmp_path)] * has_directory
+
+    assert advice in CliRunner().invoke(main, ["status", *options]).stdout
+    assert advice in CliRunner().invoke(main, ["members", "add", "127.0.0.1:1", *options]).stderr
 
 
 @pytest.mark.parametrize(
