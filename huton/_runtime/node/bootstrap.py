@@ -19,7 +19,7 @@ from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
 from huton._runtime.node.version_hold import inherit_upgrade
 from huton._util.system.loggers import get_logger
-from huton.config import Config, DirectoryConfig
+from huton.config import Config, DirectoryConfig, restores_on_start
 from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
@@ -56,6 +56,13 @@ log = get_logger("huton.bootstrap")
 
 INBOX_MAX: Final = 1024
 """The maximum number of events queued during a disk sync. Further events are dropped, and peers send them again."""
+
+
+def _restores_for_peers(config: Config) -> bool:
+    """Return whether a program restores a backup and names peers, which may still have the cluster, but no expect."""
+    if config.restore is None or restores_on_start(config) or not isinstance(config, DirectoryConfig):
+        return False
+    return "expect" not in config.given and any(peer not in (config.bind, config.advertise) for peer in config.peers)
 
 
 def bootstrap_protocol_for(
@@ -99,7 +106,7 @@ def bootstrap_protocol_for(
             is_new_address=is_new_address,
             take_over=config.take_over,
             follows_peers=follows_peers,
-            needs_peers=follows_peers and bool(find_wanted_peers(config)),
+            needs_peers=(follows_peers and bool(find_wanted_peers(config))) or _restores_for_peers(config),
         ),
         autopilot=config.autopilot and bool(config.peers) and config.restore is None,
     )

@@ -232,9 +232,9 @@ class BootstrapProtocol:
     def _describe_waiting_peers(self) -> str | None:
         if self._excluded is not None:
             return f"an operator, because {_describe_exclusion(self._excluded[1])}"
-        if self._single_node is None or not self._follows_peers:
+        if self._single_node is None or not (self._follows_peers or self._single_node.needs_peers):
             return None
-        expected = self._single_node.expected_by_peers()
+        expected = self._single_node.expected_by_peers() if self._follows_peers else []
         if self._expect > 1:
             return f"{self._expect} nodes to form a cluster, of which {len(expected) + 1} replied"
         if len(set(expected)) > 1:

@@ -94,7 +94,7 @@ class SingleNodeBootstrap:
         take_over: the operator has declared this data directory authoritative. The node then waits only for *peers*,
             and not for members of an existing cluster that might dial its address.
         follows_peers: the node has no ``expect`` of its own.
-        needs_peers: it follows peers other than itself, so it waits while it has found no other node.
+        needs_peers: it has peers other than itself and no ``expect``, so it waits until they reply.
 
     Attributes:
         stale_identity: detects whether this node was a member of an existing cluster.
@@ -114,7 +114,7 @@ class SingleNodeBootstrap:
     ) -> None:
         self._me = me
         self.follows_peers: Final = follows_peers
-        self._needs_peers = needs_peers
+        self.needs_peers: Final = needs_peers
         self.resolved: tuple[str, ...] = ()
         self.found: AddressProbed | None = None
         self._no_peers_wait_ns = 0 if is_new_address or take_over else NO_PEERS_WAIT_NS
@@ -169,7 +169,7 @@ class SingleNodeBootstrap:
     def choose_expect(self) -> int | None:
         """Return the number of initial members once this node may bootstrap, or None if it must wait for others."""
         if not self.follows_peers:
-            return 1
+            return None if self.needs_peers and self.silent_peers() else 1
         rivals = self._active_rivals()
         if any(rival.bootstraps_alone for rival in rivals):
             return None
@@ -177,7 +177,7 @@ class SingleNodeBootstrap:
             return expected[0] if len(set(expected)) == 1 and len(expected) < expected[0] else None
         # A node that only joins cannot be an initial member, and waits for this one.
         is_awaited = any(self._is_recent(seen_at) for seen_at in self._joining.values())
-        if self._needs_peers and (self.silent_peers() or not (rivals or is_awaited)):
+        if self.needs_peers and (self.silent_peers() or not (rivals or is_awaited)):
             return None
         return min(1 + len(rivals), MEMBERS_MAX)
 

@@ -66,6 +66,34 @@ async def test_programs_wait_for_a_late_peer_and_form_one_cluster(
     assert voters == [["a", "b", "c"]] * 3
 
 
+@pytest.mark.anyio
+async def test_a_program_that_restores_waits_for_its_peers(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A silent peer may have the cluster, with later data. A new one joins the restored node."""
+    monkeypatch.setattr(readiness, "LOG_INTERVAL_NS", PEER_TIMEOUT_NS + 500_000_000)
+    addresses, values, backup = {name: free_address() for name in "az"}, [], tmp_path / "backup"
+    async with huton.open(tmp_path / "source", shared=False) as node:
+        await node.bucket("orders").set("1", b"paid")
+        backup.write_bytes(b"".join([chunk async for chunk in node.backup()]))
+
+    async def program(name: str, restore: Path | None) -> None:
+        settings = {"name": name, "bind": addresses[name], "peers": list(addresses.values()), "shared": False}
+        async with huton.open(tmp_path / name, restore=restore, **settings) as node:
+            values.append(await node.bucket("orders").get("1"))
+            await anyio.sleep_forever()
+
+    async with anyio.create_task_group() as programs:
+        programs.start_soon(program, "z", backup)
+        await until(lambda: f"waiting for a reply from {addresses['a']}" in caplog.text, "the reason for the wait")
+        assert not values
+        programs.start_soon(program, "a", None)
+        await until(lambda: len(values) == 2, "both programs to open")
+        programs.cancel_scope.cancel()
+
+    assert values == [b"paid"] * 2
+
+
 @pytest.mark.parametrize(("shared", "is_running"), [(False, False), (True, False), (True, True)])
 def test_a_cluster_of_one_refuses_settings_that_ask_for_more(tmp_path: Path, shared: bool, is_running: bool) -> None:
     """That includes a program whose node another one has started. The data stays, and ``expect=1`` opens it."""
