@@ -120,6 +120,7 @@ def test_every_source_sets_the_same_value_as_config(name: str, start: Start) -> 
         "learner": {"join": "127.0.0.1:1"},
         "heartbeat_interval": {"election_timeout": 9},
         "autopilot": {"expect": 3},
+        **{secret: {"insecure": True} for secret in ("credentials_file", "password", "client_token", "admin_token")},
     }.get(name, {})
     sample = {"cluster_id": "ab" * 16, "data_version": 12}.get(name, SAMPLES[row.kind])
     Path("secret").write_text("secret")
