@@ -67,6 +67,7 @@ async def open_embedded(
     *finish* is called if the node has stopped without an error, before its storage is closed.
     With *must_be_new*, a directory that belongs to a cluster raises ``ConfigError``.
     *is_restart* says that the node replaces a running one, so the file in ``restore`` may have changed since.
+    It then raises ``Fenced`` instead of fencing a later instance.
     """
     if env is None:
         env = system_env(config)
@@ -103,7 +104,6 @@ async def open_embedded(
         if restores_on_start(config):
             from huton._runtime.backups.fence import Fence
 
-            await check_ports(env, {"resp": config.resp, "http": config.http})
             fence = Fence(config, env)
         elif config.backup_dir or config.backup_url:
             from huton._runtime.backups.outdated import check_at_start
@@ -120,7 +120,8 @@ async def open_embedded(
             if fence is not None:
                 from huton._runtime.backups import takeover
 
-                storage = await takeover.check_directory(config, env, storage, fence)
+                await check_ports(env, {"resp": config.resp, "http": config.http})
+                storage = await takeover.check_directory(config, env, storage, fence, is_restart=is_restart)
                 restored = await takeover.restore_directory(config, env, storage, fence)
             elif config.restore is not None:
                 from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
