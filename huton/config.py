@@ -717,8 +717,11 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
 def restores_on_start(config: Config) -> bool:
     """Return whether the node restores the latest state of its own backups, so that its disk may not outlast it."""
     if isinstance(config.restore, str):
-        return config.backup_url is not None and parse_object_url(config.restore) == parse_object_url(config.backup_url)
-    return config.restore is not None and config.restore.absolute() == config.backup_dir
+        urls = [attrs.evolve(parse_object_url(it), region=None) for it in (config.restore, config.backup_url) if it]
+        return len(urls) == 2 and urls[0] == urls[1]
+    if config.restore is None or config.backup_dir is None:
+        return False
+    return os.path.realpath(config.restore) == os.path.realpath(config.backup_dir)
 
 
 def check_secret(setting: str, secret: str | None) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from huton.config import MAP_SIZE_BYTES_MIN, Address, Config
+from huton.config import MAP_SIZE_BYTES_MIN, Address, Config, restores_on_start
 from huton.errors import ConfigError
 
 
@@ -126,3 +126,13 @@ def test_short_election_timeout_shortens_the_default_heartbeat() -> None:
     """The default heartbeat interval would otherwise exceed the election timeout."""
     assert Config(name="one", data_dir="d", election_timeout=0.16).heartbeat_interval == pytest.approx(0.04)
     assert Config(name="one", data_dir="d").heartbeat_interval == 0.25
+
+
+def test_restore_on_start_does_not_depend_on_the_spelling_of_the_place(tmp_path):
+    def applies(**settings):
+        return restores_on_start(Config(name="a", data_dir=tmp_path / "data", **settings))
+
+    assert applies(restore=tmp_path / "x" / ".." / "backups", backup_dir=tmp_path / "backups")
+    assert applies(restore="s3://b/p", backup_url="s3://b/p?region=eu-west-1")
+    assert not applies(restore="s3://b/p?endpoint=http://old", backup_url="s3://b/p")
+    assert not applies(restore=tmp_path / "old", backup_dir=tmp_path / "backups")

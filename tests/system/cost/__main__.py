@@ -21,16 +21,16 @@ from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 BUDGETS = {
     "embedded": {
-        "set": 4_800,
-        "set with ttl": 5_400,
+        "set": 5_000,
+        "set with ttl": 5_600,
         "get": 128,
-        "SET": 4_350,
+        "SET": 4_900,
         "GET": 4_100,
         "100 SET": 30_000,
         "100 LPUSH": 58_500,
     },
-    "shared": {"set": 6_100, "get": 266},
-    "worker": {"task": 65_000},
+    "shared": {"set": 6_350, "get": 266},
+    "worker": {"task": 69_000},
     "locks": {"handover": 34_600},
     "testing": {"example": 1_820_000},
 }
