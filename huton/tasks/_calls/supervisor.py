@@ -112,10 +112,8 @@ class Supervisor:
     async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> _Ending:
         """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it."""
         attempt.is_async, attempt.is_killable = function.is_async, self._report_limit is not None
-        watched, timeout = (
-            _Watched(attempt, state, attempt.connection.node()),
-            inf if state.timeout is None else state.timeout,
-        )
+        watched = _Watched(attempt, state, attempt.connection.node())
+        timeout = inf if state.timeout is None else state.timeout
         with self._lock:
             self._watched[attempt.id] = watched
             if not self._is_monitoring:

@@ -94,9 +94,8 @@ class PathCheck:
     def check_thread(self, name: str) -> None:
         """Stop a strict, plain workflow that begins the step *name* in another thread."""
         if self._attempt.is_strict and self.thread is not None and self.thread is not threading.current_thread():
-            problem = (
-                f"the workflow calls {name!r} from another thread, so a replay cannot repeat the order of its steps"
-            )
+            risk = "a replay cannot repeat the order of its steps"
+            problem = f"the workflow calls {name!r} from another thread, so {risk}"
             self._attempt.refuse(ReplayMismatch(f"{problem}. Use an async workflow or children, or pass strict=False"))
             raise Suspended
 

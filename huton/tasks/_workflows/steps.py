@@ -372,9 +372,7 @@ class BaseContext:
     def _failure(self, runtime: Runtime, kind: StepKind, name: str, error: list[str]) -> Step:
         branches = self._branches_for(runtime)
         order = None if branches is None else branches.next_order()
-        return attrs.evolve(
-            _new_step(kind, name, time.time(), None, order), error=error, duration=self._duration(kind, name)
-        )
+        return evolve(_new_step(kind, name, time.time(), None, order, duration=self._duration(kind, name)), error=error)
 
     def _duration(self, kind: StepKind, name: str) -> float | None:
         began = None if kind == "start" else self._began.get(name)
@@ -463,11 +461,7 @@ class BaseContext:
     ) -> Any:
         self._begin(name)
         if not callable(target):
-            advice = (
-                ": use context.start, or pass its attribute function"
-                if isinstance(cast("object", target), Task)
-                else ""
-            )
+            advice = ": use context.start, or pass its attribute function" * isinstance(cast("object", target), Task)
             raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
         self._path.check_arguments("step", name, target, args, kwargs, key=self.key)
         function = partial(target, *args, **kwargs)
@@ -485,9 +479,8 @@ class BaseContext:
             except huton.InvalidRequest as error:
                 if not inspect.iscoroutine(value):  # The function has had its effect, so no later try may repeat it.
                     self._unsaved.add(name)
-                    await self._save_result(
-                        runtime, name, describe_rejection(error, has_run=True), describe_error(error)
-                    )
+                    rejection = describe_rejection(error, has_run=True)
+                    await self._save_result(runtime, name, rejection, describe_error(error))
                 raise self._final(error) from None
 
         def call() -> Any:
@@ -573,7 +566,6 @@ class BaseContext:
     async def _enqueue(self, runtime: Runtime, task: Task[..., Any], call: Call) -> str:
         """Enqueue *call* unless an earlier replay has, and return the id of its run."""
         self._begin("enqueue", is_new=False)
-
         if runtime is not BLOCKING and self._branches is not None:
             runtime = self._branches.runtime
 
@@ -594,10 +586,8 @@ class BaseContext:
             return self._attempt.persist(runtime, partial(task._add, runtime, run_id, call, may_exist=True))
 
         is_alone = branches is None or branches.was_alone
-        if (
-            key is not None
-            and (was_made := self._enqueues.was_made(task, name, self._used, is_alone=is_alone)) is not None
-        ):
+        was_made = None if key is None else self._enqueues.was_made(task, name, self._used, is_alone=is_alone)
+        if was_made is not None:
             if was_made or self._attempt.new_steps is not None:
                 return run_id
             return await self._at_once(runtime, lambda it: task._send(call, partial(add, it)))
