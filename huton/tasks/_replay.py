@@ -106,7 +106,7 @@ class Replayer:
             token = huton.JobToken(state.queue.encode(), state.fence, state.job)
             attempt = _DryAttempt(self._connection, run_id, token, _silent, name=name, new_steps=[])
             attempt.tries_left, attempt.is_strict = state.tries - 1, task.options.strict
-            attempt.run = current_run(attempt, call, state)
+            attempt.run, attempt.is_guarded = current_run(attempt, call, state), bool(state.guarded)
             return self._replay(task, attempt, state, history, lambda it: task.function(it, *args, **kwargs))
         except (huton.InvalidRequest, KeyError, ValueError) as error:  # A value does not fit, or a record is damaged.
             return Finding(name, "broken", reason=_describe(error))
@@ -120,6 +120,9 @@ class Replayer:
             return Finding(task.name, "unchecked", (task.name,), f"its replay takes more than {self._timeout:g} s")
         unreached, new = _unreached(context, state, history), attempt.new_steps
         if attempt.refusal is not None:
+            if context._path.may_need_hook and self._connection.hooks.on_enqueue:
+                reason = f"unless a hook of on_enqueue raises an error, it stops with {_describe(attempt.refusal)}"
+                return Finding(task.name, "unchecked", (task.name,), reason)
             if not (new and unreached):  # Otherwise the step that did not run may be the reason.
                 return Finding(task.name, "broken", reason=_describe(attempt.refusal))
         elif not attempt.waits and (error := ending.exception()) is not None:
@@ -131,7 +134,7 @@ class Replayer:
                 if not is_due and not isinstance(each, Retry):
                     return self._failure(task.name, attempt, each)
         elif not attempt.waits:
-            task._dump_result(ending.result())
+            task._dump_result(ending.result(), attempt.is_guarded)
         finding = _difference(task.name, context, state, unreached)
         return _with_unread(finding, context, history) if attempt.waits else finding
 

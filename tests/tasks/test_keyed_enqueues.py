@@ -69,6 +69,7 @@ def test_each_call_happens_once(tasks, style, script, expected, is_old):
     work(tasks, style)
     if is_old:
         store_as_version_0_8(tasks, run)
+    assert "yet to read the event 'early'" in Replayer(tasks, ASYNCIO, 60).check(run.id).reason
     for _ in range(2):
         expire_charges(tasks)
         time.sleep(101)

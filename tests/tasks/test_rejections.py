@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 import huton
+from huton._runtime.runs.records import evolve
 from huton.tasks import Fail, StepFailed, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
@@ -151,6 +152,37 @@ def test_a_caught_error_of_a_hook_is_the_same_in_every_replay(tasks, style, meth
 
     assert (run.result(0), run.info().errors) == (None, [])
     assert (seen, refusals) == (["over quota"] * 3, ["child"])
+
+
+@every_style
+@in_memory
+def test_a_dry_run_cannot_judge_a_run_of_version_0_8_that_has_caught_the_error_of_a_hook(tasks, style):
+    child = tasks.task(lambda: None, name="child")
+
+    @tasks.on_enqueue
+    def refuse(name, _headers):
+        if name == "child":
+            raise PermissionError
+
+    async def flow(context):
+        with suppress(PermissionError):
+            await resolved(context.start("a", child))
+        await resolved(context.step("fall back", int))
+        await resolved(context.event("go"))
+
+    def store_as_version_0_8(transaction):
+        store = tasks._connection.store(transaction)
+        store.bucket.delete(*[each.key for each in store.bucket.scan(f"{run.id}/rejected/")])
+        store.save(run.id, state := store.state(run.id), evolve(state, guarded=None))
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+    tasks.node.transact(store_as_version_0_8)
+    finding = Replayer(tasks, ASYNCIO, 60).check(run.id)
+    run.send("go")
+    work(tasks, style)
+
+    assert (finding.verdict, finding.names, run.result(0)) == ("unchecked", ("flow",), None)
 
 
 @pytest.mark.parametrize("worker", WORKERS)

@@ -55,6 +55,7 @@ class PathCheck:
     Attributes:
         warning: what this replay has added to the replay log, if anything.
         has_new_step: whether this replay has saved the result of a step.
+        may_need_hook: whether an error of ``on_enqueue`` could lead to the saved step that the replay has skipped.
         thread: that of a plain workflow.
         hooks: for a call of ``enqueue`` or ``start``, a function that calls the hooks of ``on_enqueue``.
         digests: those of the arguments of the steps that this replay has reached, by name.
@@ -64,7 +65,7 @@ class PathCheck:
         self, attempt: Attempt, history: History, replay_log: ReplayLog, used: Collection[str], enqueues: Enqueues
     ) -> None:
         self.warning: str | None = None
-        self.has_new_step = False
+        self.has_new_step = self.may_need_hook = False
         self.thread: threading.Thread | None = None
         self.hooks: Final[dict[str | None, Callable[[], object]]] = {}
         self.digests: Final[dict[str, str | None]] = {}
@@ -201,7 +202,8 @@ class PathCheck:
     def check(self, new_step: str | None) -> None:
         """Before *new_step* or the workflow's end, ``report`` a saved step that the replay has skipped."""
         if (skipped := self.skipped(new_step)) is not None:
-            if new_step in self.hooks and not self._attempt.is_guarded and self._attempt.new_steps is None:
+            self.may_need_hook = new_step in self.hooks and not self._attempt.is_guarded
+            if self.may_need_hook and self._attempt.new_steps is None:
                 self.hooks[new_step]()  # Version 0.8.0 does not save their error, which may have led to that step.
             action = "return" if new_step is None else f"begin the step {new_step!r}"
             self.report(f"{action} without reaching the saved step {skipped!r}")
