@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import time
 import uuid
 from dataclasses import dataclass
 from functools import partial
@@ -11,8 +12,9 @@ from random import Random
 
 import pytest
 
+from huton.tasks._workflows import history
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import declare, in_memory, work
+from tests.tasks.simulated import declare, in_memory, simulated, start_worker, work
 
 Color = enum.Enum("Color", list("abcd"))
 
@@ -99,3 +101,24 @@ def test_changed_arguments_stop_a_run_only_if_another_step_gets_them(tasks, *, b
 
     assert (run.info().status, len(run.info().warnings)) == (status, not strict)
     assert {step.digest for step in run.info().steps} == {None}
+
+
+@simulated
+def test_a_run_stays_stopped_in_a_worker_that_keeps_its_history(tasks, monkeypatch):
+    monkeypatch.setattr(history, "KEPT_RECORDS_MIN", 0)
+    order, shipped = ["a", "b"], []
+
+    async def flow(context):
+        for number, item in enumerate(order):
+            await resolved(context.step(f"ship {number}", shipped.append, item))
+            await resolved(context.event(f"packed {number}"))
+
+    run = declare(tasks, "plain", flow).enqueue()
+    work(tasks, "plain")
+    order.reverse()
+    run.send("packed 0")
+    start_worker(tasks)
+    time.sleep(10)
+
+    assert shipped == ["a"]
+    assert "the arguments of the saved step" in run.info().errors[-1]

@@ -195,7 +195,8 @@ class BaseContext:
         """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
         history, key = self._history, (step.kind, step.name)
         is_plain = history.is_kept and not enclosing.get()  # A block must see each call within it.
-        if is_plain and key in history.records and (self._branches is None or self._branches.was_alone):
+        is_same = step.digest in (None, self._path.digests.get(step.name))  # Otherwise ``check_arguments`` must see it.
+        if is_plain and is_same and key in history.records and (self._branches is None or self._branches.was_alone):
             history.shortcuts[key] = prepare()
 
     def _branches_for(self, runtime: Runtime) -> Branches | None:
