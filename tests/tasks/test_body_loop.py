@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial, wraps
 
+import anyio
 import pytest
 import trio
 
@@ -177,6 +178,54 @@ def test_branches_are_collected_in_the_same_order_by_every_replay(tasks, style, 
     work(tasks, style)
 
     assert (run.result(0), len(ballast), len(orders)) == (None, 4, 1)
+
+
+@async_styles
+@in_memory
+def test_as_completed_takes_children_in_the_order_in_which_they_finish(tasks, style):
+    child, orders = tasks.workflow(lambda context, delay: context.sleep("pause", delay) or delay, name="child"), set()
+
+    async def flow(context):
+        starts = [context.start(f"child {delay}", child, delay) for delay in (5, 1, 3)]
+        results = [context.result(await each) for each in asyncio.as_completed(starts)]
+        orders.add(tuple([await each for each in asyncio.as_completed(results)]))
+        await context.sleep("replay", 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style, 2, 2, 2)
+
+    assert (run.result(0), orders) == (None, {(1, 3, 5)})
+
+
+@in_memory
+def test_an_error_that_quotes_a_failed_step_is_no_misuse(tasks):
+    def book():
+        raise RuntimeError("<Lock> is bound to a different event loop")
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        try:
+            await context.step("book", book)
+        except StepFailed as error:
+            raise RuntimeError(f"could not book: {error}") from None
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.info().status == "failed"
+
+
+@in_memory
+def test_a_wait_in_a_task_group_of_anyio_logs_no_error(tasks, caplog):
+    @tasks.workflow
+    async def flow(context):
+        async with anyio.create_task_group() as group:
+            group.start_soon(context.sleep, "pause", 0)
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert (run.result(0), [each.message for each in caplog.records if each.levelname == "ERROR"]) == (None, [])
 
 
 @async_styles

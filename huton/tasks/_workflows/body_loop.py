@@ -47,7 +47,8 @@ class BodyLoop(IsolatedLoop):
     """The loop of one replay of *attempt*. At rest, it calls *resume*, which returns whether it has given it work."""
 
     interruption = Suspended
-    unordered = ("AsyncContext.step", "AsyncSteps.step")  # These run no code of the body.
+    # These run no code of the body. Waits with timers are missing, because two of them can have the same ``Order``.
+    unordered = ("AsyncSteps.step", *(f"AsyncContext.{each}" for each in ("step", "transact", "start", "result")))
 
     def __init__(self, attempt: Attempt, resume: Callable[[], bool]) -> None:
         super().__init__()
@@ -78,7 +79,7 @@ class BodyLoop(IsolatedLoop):
             if isinstance(each, huton.WrongThread):
                 self.on_misuse("huton")
             for message, misuse in MESSAGES.items() if type(each) in (RuntimeError, AttributeError) else ():
-                if message in str(each):
+                if message in str(each) and not self._attempt.causes(each):  # It may quote a step's error.
                     self.on_misuse(misuse)
         if (refusal := self._attempt.refusal) is not None and refusal.__traceback__ is None and self.ending is None:
             refusal.__traceback__ = error.__traceback__  # This shows the line to correct.
@@ -90,6 +91,7 @@ class BodyLoop(IsolatedLoop):
         return self._attempt.refusal is not None
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:  # Any: see asyncio
-        error = context.get("exception")
-        if error is not None and any(isinstance(each, Exception) for each in leaves(error)):
+        error = context.get("exception")  # The callbacks of anyio fail if their task group is unwound before its tasks.
+        is_unwinding = self.ending is not None and "future" not in context
+        if error is not None and not is_unwinding and any(isinstance(each, Exception) for each in leaves(error)):
             self._attempt.logger.error("%s: %s", self._attempt, context["message"], exc_info=error)
