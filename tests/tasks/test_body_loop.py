@@ -257,6 +257,42 @@ def test_gather_returns_in_order_and_cancels_the_rest_after_an_error(tasks, styl
 
 
 @async_styles
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("is_plain", [False, True])
+@in_memory
+def test_a_compensation_follows_the_running_steps_of_a_failed_gather(tasks, style, is_plain, is_nested):
+    effects = []
+
+    def book():
+        time.sleep(2)
+        effects.append("booked")
+
+    async def abook():
+        await current_runtime().sleep(2)
+        effects.append("booked")
+
+    async def flow(context):
+        async def trip():
+            both = context.gather(context.step("hotel", book if is_plain else abook), context.step("car", int, "x"))
+            try:
+                await (context.gather(both) if is_nested else both)
+            except StepFailed:
+                await context.step("undo", effects.append, "undone")
+
+        async def bystander():
+            await context.step("pause", time.sleep, 1)
+            await context.step("other", effects.append, "other")
+
+        await context.gather(trip(), bystander())
+        await context.sleep("replay", 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (run.result(0), effects) == (None, ["other", "booked", "undone"])
+
+
+@async_styles
 @in_memory
 def test_progress_and_a_keyed_enqueue_work_in_the_body(tasks, style):
     mails = []

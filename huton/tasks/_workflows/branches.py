@@ -16,8 +16,9 @@ import inspect
 import itertools
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from math import inf
 from typing import Any, Final, TypeVar
 
@@ -40,6 +41,8 @@ T = TypeVar("T")
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
 
+preceding: Final[ContextVar[tuple[Future[Any], ...]]] = ContextVar("preceding", default=())
+"""The steps that must end before a new one of the calling branch begins. A replay cannot tell that it was delayed."""
 
 # Any, throughout this module: the results of workflows, and the events of asyncio or trio.
 
@@ -68,6 +71,7 @@ class Branches:
         report: is told when the replay is about to leave its earlier path; see ``PathCheck.report``.
 
     Attributes:
+        orphans: the steps whose callers were cancelled.
         was_alone: whether the latest turn has competed with nothing, so that a replay need not wait for it.
     """
 
@@ -81,6 +85,7 @@ class Branches:
         look: Callable[[Waits], Awaitable[None]],
         report: Callable[[str], None],
     ) -> None:
+        self.orphans: Final[list[Future[Any]]] = []
         self.was_alone = False
         self.runtime: Final = current_runtime()
         self.loop: Final = BodyLoop(attempt, self._continue)  # type: ignore[abstract]  # it refuses the rest
@@ -179,9 +184,11 @@ class Branches:
 
     async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[], bool] = lambda: False) -> T:
         """Run *operation* in the worker's loop. If the caller is cancelled, it continues unless *may_cancel*."""
-        running, done = Running(), asyncio.Future[None](loop=self.loop)
+        running, done, earlier = Running(), asyncio.Future[None](loop=self.loop), preceding.get()
 
         async def run() -> None:
+            while unfinished := [each for each in earlier if not each.done()]:
+                await self.runtime.event_of(unfinished[-1]).wait()
             await running.run(operation)
             self._ended.append(done)
             self._changed.set()
@@ -191,6 +198,7 @@ class Branches:
         try:
             await done
         except asyncio.CancelledError:
+            self.orphans.append(running.future)
             if not self._attempt.is_over and may_cancel():
                 running.cancel()
             raise
