@@ -97,7 +97,7 @@ DEFERRED = (
     *_files("system/web_servers", "upgrade workers"),
     *_files("tasks", """
         blocks branches deployments enqueues fixture fixture_with_others functions history hooks limits limits_model
-        migration path_check pools retries speculation timeouts tries values worker
+        migration path_check pools retries speculation tries values worker
     """),
     "api/queues/test_periodic.py::test_each_slot_is_enqueued_once_under_faults",
     "api/queues/test_tries.py::test_backlog_that_filled_the_store_drains_with_its_writes_and_further_jobs",
