@@ -26,7 +26,7 @@ from functools import wraps
 from typing import Any, ClassVar, TypeVar
 
 import attrs
-from hypothesis import assume, currently_in_test_context
+from hypothesis import HealthCheck, assume, currently_in_test_context, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
@@ -83,9 +83,26 @@ def _needs(*kinds: str) -> Callable[[F], F]:
 
 
 def _keep_example_if(condition: bool) -> None:
-    """Have Hypothesis replace the example unless *condition* holds. Steps that a test calls itself always run."""
-    if currently_in_test_context():
-        assume(condition)
+    """Have Hypothesis replace the example unless *condition* holds. Steps that a test calls itself always run.
+
+    So do all examples if the replacements could fail Hypothesis's health check.
+    """
+    if not condition and currently_in_test_context():
+        assume(HealthCheck.filter_too_much not in settings().suppress_health_check)
+
+
+def _allow_replacements(test_case: Any) -> None:
+    """Make *test_case* suppress the health check for replaced examples, also if its settings are assigned later."""
+    run = test_case.runTest
+
+    @wraps(run)
+    def run_test(self: Any) -> None:
+        __tracebackhide__ = True
+        suppressed = {*self.settings.suppress_health_check, HealthCheck.filter_too_much}
+        self.settings = settings(self.settings, suppress_health_check=list(suppressed))
+        run(self)
+
+    test_case.runTest = run_test
 
 
 class ClusterMachine(RuleBasedStateMachine):
@@ -96,7 +113,8 @@ class ClusterMachine(RuleBasedStateMachine):
     cluster. Hypothesis shrinks a failing sequence, and the error shows its timeline.
 
     Hypothesis replaces a sequence that ends, or takes six built-in steps, before it uses the cluster; or that ends
-    before any of its programs could run.
+    before any of its programs could run. ``TestCase`` therefore always suppresses ``HealthCheck.filter_too_much``.
+    ``run_state_machine_as_test`` replaces sequences only if its settings suppress that check.
 
     Attributes:
         nodes: the number of members.
@@ -128,6 +146,7 @@ class ClusterMachine(RuleBasedStateMachine):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Close the cluster even if a check in the subclass's ``teardown`` fails."""
         super().__init_subclass__(**kwargs)
+        _allow_replacements(cls.TestCase)
         if (teardown := vars(cls).get("teardown")) is not None:
 
             @wraps(teardown)

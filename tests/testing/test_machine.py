@@ -41,10 +41,10 @@ def test_faults_affect_a_call_in_most_examples(monkeypatch):
     assert sum(affected) > 50
 
 
-def run_steps(steps):
+def run_steps(steps, options=FIXED):
     """Run *steps* on a new machine as Hypothesis would, and return whether the example counts."""
 
-    @FIXED
+    @options
     @given(st.none())
     def example(_):
         machine = Orders()
@@ -78,6 +78,29 @@ def wait(machine, count):
 )
 def test_example_that_would_test_nothing_is_replaced(steps, counts):
     assert run_steps(steps) is counts
+
+
+def test_no_example_is_replaced_if_that_could_fail_the_health_check():
+    assert run_steps(lambda machine: wait(machine, 6), settings(FIXED, suppress_health_check=[]))
+
+
+def test_own_settings_of_a_test_case_allow_replacements():
+    seen = set()
+
+    class Machine(ClusterMachine):
+        nodes = 1
+
+        def __init__(self):
+            super().__init__()
+            self.cluster.bucket("a").get("b")
+            seen.add((settings().max_examples, frozenset(settings().suppress_health_check)))
+
+    Machine.TestCase.settings = settings(
+        FIXED, max_examples=1, stateful_step_count=2, suppress_health_check=[HealthCheck.too_slow]
+    )
+    Machine.TestCase().runTest()
+
+    assert seen == {(1, frozenset({HealthCheck.too_slow, HealthCheck.filter_too_much}))}
 
 
 def test_programs_run_after_a_built_in_fault():
