@@ -71,9 +71,12 @@ class Run:
         search = attrs.evolve(self.hunt, test=async_test if iscoroutinefunction(function) else sync_test)
         with patch_stdlib():
             failure = search.run(self.seed, self.faults, self.of, event_log)
-            if self.faults and search.has_default_faults and event_log.has_own_faults:
-                event_log = new_example_log()
-                failure = search.run(self.seed, (), 0, event_log)
+            # A random fault may have failed the test before it could inject its own.
+            if self.faults and search.has_default_faults and (event_log.has_own_faults or failure is not None):
+                calm_log = new_example_log()
+                calm_failure = search.run(self.seed, (), 0, calm_log)
+                if event_log.has_own_faults or calm_log.has_own_faults:
+                    failure, event_log = calm_failure, calm_log
         if failure is not None:
             explain_example(failure, name)
             raise failure.error

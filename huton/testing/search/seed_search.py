@@ -22,7 +22,7 @@ from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.comparison import first_difference
-from huton.testing.search.progress import SearchProgress
+from huton.testing.search.progress import FULL_SEARCH_RUNS_MIN, SearchProgress
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 from huton.testing.verdicts import FailedAssertionWarning, is_enforced
 
@@ -105,9 +105,14 @@ class SeedSearch:
                 found = find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
                 sites = [site for site in found if self.fault_window_s is None or not site.is_late]
                 if self.has_default_faults and event_log.has_own_faults:
-                    kinds, faultless = (), None
+                    kinds = ()
             aimed_count = count_aimed_seeds(kinds, sites)
-            seeds = seeds(aimed_count) if callable(seeds) else seeds
+            is_listed, seeds = not callable(seeds), seeds(aimed_count) if callable(seeds) else seeds
+            if faultless is not None and not kinds:
+                # With the test's own faults, seed 0 is like any other. But a test with few seeds may rely on those.
+                if not is_listed and len(seeds) >= FULL_SEARCH_RUNS_MIN:
+                    return faultless
+                faultless = None
             if progress is not None:
                 progress.expect(len(seeds), aimed_count, kinds)
             for seed in seeds:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import given, settings
@@ -13,7 +14,7 @@ from huton.testing.aimed_faults import AimedFault, CallSite, count_aimed_seeds
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.search.example_seeds import choose_seeds
 from huton.testing.search.seed_search import SeedSearch
-from huton.testing.strategies import runs
+from huton.testing.strategies import Run, runs
 
 
 def random_faults(cluster):
@@ -105,6 +106,33 @@ def test_random_faults_cannot_fail_a_seed_that_injects_its_own():
 
     test()
     assert killed == [True, False]
+
+
+@pytest.mark.parametrize("seeds", [None, 2, [1]])
+def test_full_search_with_own_faults_reports_a_failure_of_its_first_run(seeds, monkeypatch):
+    monkeypatch.setattr("huton.testing.search.failure_report.check_reproducible", lambda *args: "")
+
+    @simulate(seeds=seeds, nodes=1)
+    def test(cluster):
+        cluster.pause("n1", 1)
+        assert cluster._simulation.seed != 0
+
+    with pytest.raises(AssertionError, match="simulated with seed 0") if seeds is None else nullcontext():
+        test()
+
+
+@pytest.mark.parametrize("kills", [False, True])
+def test_random_faults_of_the_strategy_cannot_fail_a_test_before_its_own(kills):
+    def test(cluster):
+        assert not random_faults(cluster)
+        if kills:
+            cluster.kill("n2")
+
+    faults = generate_faults(1, 3, ("crash",), None)
+    run = Run(1, faults, len(faults), SeedSearch(test, ("crash",), None, 3, "trio", 600, has_default_faults=True))
+
+    with nullcontext() if kills else pytest.raises(AssertionError):
+        run(test)
 
 
 @pytest.mark.slow
