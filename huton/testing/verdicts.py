@@ -68,7 +68,9 @@ def is_enforced(verdict: UserWarning, allowed: Iterable[type[UserWarning]]) -> b
     actions = [
         action
         for action, pattern, named, _, _ in warnings.filters
-        if (named is category if pattern is None else issubclass(category, named) and pattern.match(text))
+        if issubclass(category, named)
+        and (pattern is None or pattern.match(text))
+        and (named is category or not (pattern is None or pattern.match("")))
     ]
     if actions and actions[0] != "error":
         if actions[0] != "ignore":
@@ -76,5 +78,7 @@ def is_enforced(verdict: UserWarning, allowed: Iterable[type[UserWarning]]) -> b
         return False
     name = f"huton.testing.{category.__name__}"
     verdict.add_note(f"If the test expects this, pass allow={name}.")
-    verdict.add_note(f'For a fixture, mark the test with @pytest.mark.filterwarnings("ignore::{name}").')
+    if category is not IneffectiveFaultsWarning:  # Only a search raises that one.
+        verdict.add_note("On a ClusterMachine, set allow as a class attribute.")
+        verdict.add_note(f'For a fixture, mark the test with @pytest.mark.filterwarnings("ignore::{name}").')
     return True

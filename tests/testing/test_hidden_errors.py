@@ -366,6 +366,8 @@ def test_refusal_that_ends_no_program_fails_with_its_line(program):
     [
         (("default", "", Warning), (), "raised"),
         (("ignore", "", Warning), (), "raised"),
+        (("ignore", ".*", UserWarning), (), "raised"),
+        (("ignore", ".*", NotSimulatedWarning), (), "silent"),
         (("error", "", NotSimulatedWarning), (), "raised"),
         (("ignore", "", FailedAssertionWarning), FailedAssertionWarning, "raised"),
         (("ignore", "another text", NotSimulatedWarning), (), "raised"),
