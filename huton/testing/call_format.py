@@ -59,7 +59,8 @@ def format_result(receiver: object, method: str, result: object) -> str:
         fence = getattr(result, "fence", None)
         return f"ok, fencing token {fence}" if fence else "ok"
     if method in ("set", "set_many", "compare_and_set", "__setitem__") and type(result) is not bool:
-        return f"ok, revision {result}" if type(result) is int else "ok"
+        # A write in a transaction has no revision yet, and returns 0.
+        return f"ok, revision {result}" if type(result) is int and result else "ok"
     return _format_argument(result)
 
 

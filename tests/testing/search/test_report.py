@@ -135,6 +135,13 @@ def test_transaction_shows_its_calls_its_conflict_and_its_retry(program: Any, lo
     ]
 
 
+def test_write_in_a_transaction_shows_no_revision() -> None:
+    def program(node: huton.sync.Node) -> None:
+        node.transact(lambda transaction: node.bucket("a").within(transaction).set("b", b""))
+
+    assert re.search(r"set\('b', b''\) -> ok$", report_of(record(program)), re.MULTILINE)
+
+
 def test_block_that_raises_discards_its_writes() -> None:
     def program(node: huton.sync.Node) -> None:
         with suppress(KeyError), node.transaction() as transaction:
