@@ -375,7 +375,8 @@ class Cluster(BaseCluster[Programs], AsyncNodeMethods):
     lacks only the methods that describe one member, or administer the cluster.
 
     These calls go to the current leader, and are retried until they get a reply. Watches and subscriptions move to
-    another member if they must. An outage can still outlast the TTL of a lock or a job that the test holds.
+    another member if they must. An outage can still outlast the TTL of a lock or a job that the test holds. Local reads
+    never return to an older state, even if all members crash.
     """
 
     def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:

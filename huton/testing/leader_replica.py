@@ -48,6 +48,8 @@ class LeaderReplica:
         self._members = members
         self._thread = thread
         self._requests = requests
+        self._latest: Replica | None = None
+        self._note_latest()
 
     @property
     def member(self) -> SimMember:
@@ -63,10 +65,16 @@ class LeaderReplica:
 
     @property
     def replica(self) -> Replica:
-        """The replica of ``member``."""
-        replica = self.member.replica
-        assert replica is not None
-        return replica
+        """The replica of ``member``, or a crashed one that is ahead of it, so that local reads never go back."""
+        self._note_latest()
+        if self._latest is None:
+            raise NoLeader("no member is running")
+        return self._latest
+
+    def _note_latest(self) -> None:
+        replica = self.member.replica if self.is_any_running else None
+        if replica is not None and (self._latest is None or replica.revision >= self._latest.revision):
+            self._latest = replica
 
     @property
     def is_any_running(self) -> bool:
@@ -156,11 +164,14 @@ class LeaderReplica:
                 task = TaskWaiter()
                 send(leader, task)
                 try:
-                    return await task.wait()
+                    reply = await task.wait()
                 except (Overtaken, SessionExpired):
                     raise  # A retry with the same sequence number would get the same error.
                 except (NoLeader, Overloaded, StorageFull, OutcomeUnknown):
                     pass
+                else:
+                    self._note_latest()
+                    return reply
             await self._wait_before_retry()
 
     @property

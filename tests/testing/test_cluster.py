@@ -209,3 +209,14 @@ def test_invariant_can_be_the_first_to_use_the_cluster(huton_cluster) -> None:
     huton_cluster.always(lambda: huton_cluster.bucket("a").get_local("k") is None)
     with pytest.raises(TestFailed, match="is False"):
         huton_cluster.start(lambda node: node.bucket("a").set("k", b""), on="n1").wait()
+
+
+def test_local_reads_do_not_go_back_when_members_crash(huton_cluster) -> None:
+    bucket = huton_cluster.bucket("a")
+    bucket.set("k", b"stored")
+    huton_cluster.kill("*", back_after=1)
+    for _ in range(30):
+        assert bucket.get_local("k") == b"stored"
+        huton_cluster.sleep(0.1)
+    bucket.set("k", b"new")
+    assert bucket.get_local("k") == b"new"
