@@ -587,7 +587,7 @@ def test_exceeding_the_reader_limit_raises_storage_error(path: Path) -> None:
 
 def test_address_space_error_mentions_the_quota(path: Path) -> None:
     """The map reserves its full size up front, which "Cannot allocate memory" does not explain."""
-    with pytest.raises(OSError, match="--quota-mib") as raised:
+    with pytest.raises(OSError, match="map_size_bytes") as raised:
         open_storage(path, map_size_bytes=1 << 62)
 
     assert raised.value.errno == errno.ENOMEM

@@ -10,7 +10,6 @@ import trio
 
 from huton.errors import LeaseLost, NoLeader, OutcomeUnknown, StorageFull
 from huton.testing import open_cluster, simulate
-from huton.testing.runtime.cooperative_thread import NotSimulated
 from tests.api.queues.runtimes import RUNTIMES
 
 each_runtime = pytest.mark.parametrize("rt", RUNTIMES.values(), ids=RUNTIMES)
@@ -259,9 +258,10 @@ def test_workers_drain_a_queue_on_a_full_disk(cluster):
     assert cluster.queue("q").counts().finished == 1
 
 
-def test_the_test_itself_cannot_take(cluster):
-    with pytest.raises(NotSimulated, match=r"cluster\.start"):
-        cluster.queue("q").take()
+def test_the_test_itself_can_take_a_job(cluster):
+    cluster.queue("q").put(b"job")
+
+    assert cluster.queue("q").take().value == b"job"
 
 
 @pytest.mark.slow
