@@ -51,7 +51,7 @@ SETTING_CASES = {
     "learner": Setting(True, MEMBER | {"join": "127.0.0.1:2"}, huton.ConfigError),
     "expect": Setting(3, MEMBER | {"peers": "127.0.0.1:2", "autopilot": True}),
     "cluster_id": Setting("0" * 32, outcome=huton.WrongCluster),
-    "restore": Setting("night.backup"),
+    "restore": Setting("night.backup", outcome=huton.ConfigError),
     "take_over": Setting(True),
     "data_version": Setting(DATA_VERSION),
     "resp": Setting(PEER),

@@ -114,7 +114,7 @@ async def test_status_names_the_copy_while_it_prevents_an_election(tmp_path: Pat
 
         return await until(matching_output, f"{pattern} in the status")
 
-    reason = "waiting for .* n2 is a copy.*take_over=True"
+    reason = "waiting for .* n2 is a copy.*--take-over"
     async with local_cluster(tmp_path, 2) as cluster:
         await cluster.ready()
         await cluster.stop()
