@@ -66,6 +66,7 @@ def matches(value, expected):
     if isinstance(value, BaseException):
         value = {"text": str(value), "args": value.args, **vars(value)}
     elif attrs.has(type(value)) or isinstance(value, msgspec.Struct):
+        expected = {name: item for name, item in expected.items() if name != "handle_sigterm"}  # A removed setting.
         value = {name: getattr(value, name) for name in expected}
     if isinstance(value, dict):
         value = {str(key): item for key, item in value.items()}

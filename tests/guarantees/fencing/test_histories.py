@@ -18,5 +18,9 @@ def test_every_acknowledged_write_is_restorable_at_every_instant(seed):
     check_history(*draw_history(seed))
 
 
+def test_a_start_that_is_fenced_just_before_it_is_ready_ends():
+    check_history(*draw_history(4220))
+
+
 def test_each_mutant_applies_to_the_code():
     assert read_mutants(MUTANTS)
