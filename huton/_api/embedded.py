@@ -26,7 +26,7 @@ from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.port_secrets import check_client_ports, check_peer_port
-from huton._runtime.node.restore import check_is_restored, check_restore, read_origin
+from huton._runtime.node.restore import check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.tls_reload import CertificateReloader
 from huton._runtime.node.transport.listener import check_ports, listen, watch_address, wrap_tls
@@ -93,7 +93,10 @@ async def open_embedded(
         if must_fetch and restores_on_start(config):
             storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         if config.restore and storage.cluster_info is not None and not (is_restart or restores_on_start(config)):
-            await env.offload.run_sync(partial(check_is_restored, config, storage))
+            from huton._runtime.node.ignored_restore import check_is_restored
+
+            cluster_id = storage.cluster_info.cluster_id.hex()
+            await env.offload.run_sync(partial(check_is_restored, config, cluster_id, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)
         certificates = None

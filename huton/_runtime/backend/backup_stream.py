@@ -9,7 +9,6 @@ import trio
 
 from huton._runtime.node.interface import LocalNodeProtocol
 from huton.core.kv.backup import backup_blocks
-from huton.core.kv.timeline import TIMELINE_KEY
 from huton.errors import ViewExpired
 
 DUTY_CYCLE_DIVISOR: Final = 10
@@ -51,11 +50,10 @@ async def stream_backup(
         assert cluster_id is not None, "a read snapshot implies a cluster"
         assert driver is not None, "a read snapshot implies a driver"
         revision, started_at = snapshot.revision, clock.now()
-        # Timelines compare the revisions in the names of backups, so huton's own commands must not count.
-        has_timeline = snapshot.state().get(TIMELINE_KEY) is not None
         for block in backup_blocks(
             snapshot.state(),
-            revision=driver.replica.revisions.last_write if has_timeline else revision,
+            # A start compares this revision with its own, so huton's own commands must not count.
+            revision=driver.replica.revisions.last_write,
             cluster_time=snapshot.cluster_time,
             cluster_id=cluster_id,
             written_ns=clock.utc(),

@@ -14,7 +14,7 @@ import trio
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
-from huton._runtime.node.directory_check import find_wanted_peers
+from huton._runtime.node.directory_check import find_other_nodes, find_wanted_peers
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
 from huton._runtime.node.version_hold import inherit_upgrade
@@ -59,10 +59,9 @@ INBOX_MAX: Final = 1024
 
 
 def _restores_for_peers(config: Config) -> bool:
-    """Return whether a program restores a backup and names peers, which may still have the cluster, but no expect."""
-    if config.restore is None or restores_on_start(config) or not isinstance(config, DirectoryConfig):
-        return False
-    return "expect" not in config.given and any(peer not in (config.bind, config.advertise) for peer in config.peers)
+    """Return whether a node restores a backup and names peers, which may still have the cluster."""
+    may_be_alone = isinstance(config, DirectoryConfig) and "expect" in config.given
+    return bool(config.restore and find_other_nodes(config)) and not (may_be_alone or restores_on_start(config))
 
 
 def bootstrap_protocol_for(

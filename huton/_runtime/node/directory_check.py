@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from huton._lmdb.markers import is_claimed, is_data_directory
-from huton.config import Config, DirectoryConfig
+from huton._util.address import Address
+from huton.config import ANY_HOST, Config, DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
 
 IGNORED_PREFIXES: Final = (".", "shared.", "lost+found")
@@ -47,6 +48,18 @@ def check_directory(config: DirectoryConfig) -> None:
         )
 
 
+def find_other_nodes(config: Config) -> list[str]:
+    """Return ``peers`` and ``join`` without the node's own address. No name is resolved: its addresses may change."""
+    bind = config.bind
+
+    def is_own(address: Address) -> bool:
+        hosts = {bind.host, address.host}
+        is_alias = hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"}) or bind.host in (ANY_HOST, "::")
+        return address in (bind, config.advertise) or (is_alias and address.is_loopback and address.port == bind.port)
+
+    return [str(address) for address in (*config.peers, *config.join) if not is_own(address)]
+
+
 def find_wanted_peers(config: Config) -> list[str]:
     """Return the addresses of the other nodes with which *config* asks to be in one cluster.
 
@@ -55,7 +68,7 @@ def find_wanted_peers(config: Config) -> list[str]:
     follows_peers = isinstance(config, DirectoryConfig) and config.follows_peers
     if config.autopilot or (config.expect == 1 and not follows_peers):
         return []
-    return [str(peer) for peer in (*config.peers, *config.join) if peer not in (config.bind, config.advertise)]
+    return find_other_nodes(config)
 
 
 def describe_wanted_members(config: Config) -> str:

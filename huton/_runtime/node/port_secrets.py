@@ -12,6 +12,7 @@ With ``insecure``, each port requires only its own secret.
 
 from __future__ import annotations
 
+from huton._runtime.node.directory_check import find_other_nodes
 from huton.config import Config
 from huton.errors import ConfigError
 
@@ -63,8 +64,7 @@ def check_peer_port(config: Config, *, has_other_members: bool = False) -> None:
     Raises:
         ConfigError: anyone who reaches the peer port, or any client with a certificate, could join the cluster.
     """
-    names_others = any(peer not in (config.bind, config.advertise) for peer in config.peers)
-    needs_members = has_other_members or names_others or bool(config.join) or (config.expect or 1) > 1
+    needs_members = has_other_members or bool(find_other_nodes(config) or config.join) or (config.expect or 1) > 1
     if not (needs_members and config.listens and refuses_members(config)):
         return
     if config.tls is None:

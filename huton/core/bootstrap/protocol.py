@@ -243,7 +243,8 @@ class BootstrapProtocol:
             return f"{expected[0]} other nodes to form the cluster that this node will join"
         silent = self._single_node.silent_peers()
         awaited = f"a reply from {', '.join(silent)}" if silent else "another node"
-        return f"{awaited}, to join or form a cluster. To start a cluster of one instead, pass expect=1"
+        remedy = "pass expect=1" if self._follows_peers else "omit peers="
+        return f"{awaited}, to join or form a cluster. To start a cluster of one instead, {remedy}"
 
     def step(self, now: int, event: Event) -> list[Effect]:
         """Process *event* at *now* (monotonic nanoseconds), and return the actions to execute in order."""

@@ -54,6 +54,21 @@ def test_a_directory_with_lost_writes_is_refused_whatever_revision_its_copy_has_
         assert (await read_state(original.node)).keys == {"a", "b", "c"}
 
 
+@pytest.mark.parametrize(("storage", "log_interval"), [("directory", None), ("directory", 1), ("s3", None), ("s3", 1)])
+def test_a_copy_that_only_reads_does_not_outdate_the_original(storage, log_interval):
+    @Setup(storage=storage, log_interval=log_interval, interval=4).run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
+        await (copy := copy_of(original)).start(**settings)
+        await trio.sleep(20)
+        await copy.stop()
+
+        await run_job(original, settings, "b")
+        await original.start(**settings)
+        assert (await read_state(original.node)).keys == {"a", "b"}
+
+
 @pytest.mark.parametrize(("storage", "log_interval"), [("directory", None), ("s3", None), ("s3", 1)])
 def test_a_copy_without_restore_on_start_needs_a_new_place_for_its_backups(storage, log_interval):
     @Setup(storage=storage, log_interval=log_interval, interval=4).run

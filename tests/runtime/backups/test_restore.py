@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import os
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -187,6 +188,30 @@ async def test_a_directory_refuses_each_backup_but_the_one_that_it_began_with(tm
     await start("new", first)
     with pytest.raises(ConfigError, match="is not restored"):
         await start("new", second.rename(first))
+
+
+@pytest.mark.slow
+async def test_a_restart_accepts_its_own_backup_in_place_of_the_restored_file(tmp_path: Path) -> None:
+    """Under another name, the backup asks for a rollback. An earlier copy of the directory lacks its writes."""
+    latest = tmp_path / "latest"
+
+    async def run(name: str, backup: Path, *, backs_up: bool = False) -> None:
+        async with open_node(restore_config(tmp_path / name, backup)) as node:
+            await write(node, 1)
+            if backs_up:
+                (await back_up(node, tmp_path / "next")).replace(latest)
+
+    async with open_node(single_node_config(tmp_path / "old")) as node:
+        await write(node, 1)
+        await back_up(node, latest)
+    await run("new", latest)
+    shutil.copytree(tmp_path / "new", tmp_path / "copy")
+    await run("new", latest, backs_up=True)
+    await run("new", latest)
+
+    for name, backup in (("copy", latest), ("new", shutil.copy(latest, tmp_path / "rollback"))):
+        with pytest.raises(ConfigError, match="is not restored"):
+            await run(name, backup)
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import pytest
 import huton
 from huton import sync
 from huton._runtime.node import readiness
+from huton._runtime.node.directory_check import find_other_nodes
 from huton.config import Config
 from huton.core.bootstrap.single_node import PEER_TIMEOUT_NS
 from huton.errors import ConfigError, RequestError
@@ -92,6 +93,36 @@ async def test_a_program_that_restores_waits_for_its_peers(
         programs.cancel_scope.cancel()
 
     assert values == [b"paid"] * 2
+
+
+@pytest.mark.anyio
+async def test_an_agent_that_restores_waits_for_its_peers(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(readiness, "LOG_INTERVAL_NS", PEER_TIMEOUT_NS + 500_000_000)
+    async with huton.open(tmp_path / "source", shared=False) as node:
+        (tmp_path / "backup").write_bytes(b"".join([chunk async for chunk in node.backup()]))
+    settings = {"bind": free_address(), "peers": [free_address()], "restore": tmp_path / "backup"}
+
+    async with huton.open_node(huton.Config(name="a", data_dir=tmp_path / "a", **settings)) as node:
+        await until(lambda: "To start a cluster of one instead, omit peers" in caplog.text, "the reason for the wait")
+        assert not node.status().members
+
+
+@pytest.mark.parametrize(
+    ("bind", "peer", "is_own"),
+    [
+        ("127.0.0.1:7000", "localhost:7000", True),
+        ("localhost:7000", "[::1]:7000", True),
+        ("0.0.0.0:7000", "127.0.0.2:7000", True),
+        ("127.0.0.1:7000", "127.0.0.2:7000", False),
+        ("127.0.0.1:7000", "localhost:7001", False),
+        ("0.0.0.0:7000", "node2:7000", False),
+    ],
+)
+def test_another_spelling_of_the_own_address_names_no_other_node(bind: str, peer: str, is_own: bool) -> None:
+    config = huton.Config(name="a", data_dir="data", bind=bind, advertise="node1:7000", peers=[peer], insecure=True)
+    assert bool(find_other_nodes(config)) is not is_own
 
 
 @pytest.mark.parametrize(("shared", "is_running"), [(False, False), (True, False), (True, True)])
