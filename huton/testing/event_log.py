@@ -54,7 +54,7 @@ class ProgramEventLog(Trace):
         disturbances: those of ``DISTURBANCES`` that have occurred.
         conditions: whether each condition of ``cluster.sometimes`` has held, by its name.
         has_own_faults: whether the test has injected a fault itself.
-        programs_returned: for each program on a member, whether it had returned when the test ended.
+        programs_returned: for each program on a member, whether it had returned when the test ended, or is a server.
         fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
         fault_listeners: called with each fault that is about to start.
         outcomes: the outcome of each applied write, by session and sequence number. Filled only with a *recording*.

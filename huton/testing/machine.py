@@ -77,6 +77,9 @@ IDLE_STEPS_MAX = 6
 Hypothesis enables only some rules in each example, and one without the test's own rules would test nothing.
 """
 
+KEEP_IDLE_EVERY = 16
+"""One in this many idle examples is kept, because some machines only watch the members, and never make a call."""
+
 
 def _needs(*kinds: str) -> Callable[[F], F]:
     return precondition(lambda machine: any(kind in machine._parsed_fault_kinds for kind in kinds))
@@ -112,8 +115,8 @@ class ClusterMachine(RuleBasedStateMachine):
     that started programs can run. Each fault also advances it by 0.25 seconds. Each sequence of steps gets a new
     cluster. Hypothesis shrinks a failing sequence, and the error shows its timeline.
 
-    Hypothesis replaces a sequence that ends, or takes six built-in steps, before it uses the cluster; or that ends
-    before any of its programs could run. ``TestCase`` therefore always suppresses ``HealthCheck.filter_too_much``.
+    Hypothesis replaces most sequences that end, or take six built-in steps, before they use the cluster; and all that
+    end before any program could run. ``TestCase`` therefore always suppresses ``HealthCheck.filter_too_much``.
     ``run_state_machine_as_test`` replaces sequences only if its settings suppress that check.
 
     Attributes:
@@ -134,6 +137,7 @@ class ClusterMachine(RuleBasedStateMachine):
         super().__init__()
         self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
         self._idle_steps = 0
+        self._may_be_idle = False
         self._first_lines: Sequence[int] = ()
         self._exit_stack = ExitStack()
         cluster = drive_cluster(
@@ -184,7 +188,7 @@ class ClusterMachine(RuleBasedStateMachine):
         return simulation.fault_plan.started_at is not None or simulation.event_log.has_requests
 
     def _finish_step(self, seconds: Seconds = RUN_AFTER_FAULT_S) -> None:
-        if not self._has_used_cluster:
+        if not (self._may_be_idle or self._has_used_cluster):
             self._idle_steps += 1
             _keep_example_if(self._idle_steps < IDLE_STEPS_MAX)
         self.cluster.sleep(seconds)
@@ -211,7 +215,7 @@ class ClusterMachine(RuleBasedStateMachine):
 
         Each of *lines* gets its own fault, and 1 is the first line that calls huton. See ``fault_at_a_call``.
         """
-        self._first_lines = lines
+        self._first_lines, self._may_be_idle = lines, fault % KEEP_IDLE_EVERY == 0
         self._aim(fault)
 
     @rule(fault=FAULT_NUMBERS)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.errors import Unsatisfiable
-from hypothesis.stateful import rule, run_state_machine_as_test
+from hypothesis.stateful import invariant, rule, run_state_machine_as_test
 
 from huton.testing.machine import ClusterMachine
 
@@ -82,6 +82,21 @@ def test_example_that_would_test_nothing_is_replaced(steps, counts):
 
 def test_no_example_is_replaced_if_that_could_fail_the_health_check():
     assert run_steps(lambda machine: wait(machine, 6), settings(FIXED, suppress_health_check=[]))
+
+
+def test_a_machine_that_only_watches_the_members_gets_examples():
+    leaders = []
+
+    class Watcher(ClusterMachine):
+        nodes = 1
+
+        @invariant()
+        def look(self):
+            leaders.append(self.cluster.leader)
+
+    run_state_machine_as_test(Watcher, settings=settings(FIXED, max_examples=2, stateful_step_count=3))
+
+    assert leaders
 
 
 def test_own_settings_of_a_test_case_allow_replacements():

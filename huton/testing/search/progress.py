@@ -141,8 +141,8 @@ class SearchProgress:
             return False
         if not self._has_calls and self._has_returned and self._has_default_faults:
             return False  # The programs have no line at which a fault could be aimed.
-        has_no_target = not (self._is_example or self._has_calls)
-        return has_no_target or self._runs >= max(FULL_SEARCH_RUNS_MIN, self._aimed_count)
+        has_never_run = not (self._is_example or self._has_calls or self._has_returned)  # More seeds cannot help.
+        return has_never_run or self._runs >= max(FULL_SEARCH_RUNS_MIN, self._aimed_count)
 
 
 _by_name: Final[WeakValueDictionary[str, SearchProgress]] = WeakValueDictionary()

@@ -220,7 +220,8 @@ class SeedSearch:
             raise
         except BaseException as raised:
             error = raised
-        event_log.programs_returned = [each.has_returned for each in simulation.programs if each.member is not None]
+        programs = [each for each in simulation.programs if each.member is not None]
+        event_log.programs_returned = [each.has_returned or each.is_server for each in programs]
         simulation.close()
         if error is None:
             return None

@@ -353,6 +353,15 @@ def calls_nothing(cluster: SyncCluster) -> None:
     cluster.start_main(int).wait()
 
 
+def refusing_app(environ: Any, start_response: Any) -> list[bytes]:
+    start_response("400 Bad Request", [])
+    return []
+
+
+def serves_without_huton(cluster: SyncCluster) -> None:
+    assert cluster.serve(lambda: refusing_app).get("/").status_code >= 400
+
+
 def calls_huton(cluster: SyncCluster) -> None:
     cluster.start(blocking).wait()
 
@@ -366,7 +375,10 @@ def calls_huton(cluster: SyncCluster) -> None:
         (does_not_wait, {"lasting": 0}, False),
         (does_not_wait, {"seeds": [1, 2]}, False),
         (does_not_wait, {"allow": IneffectiveFaultsWarning}, False),
-        (calls_nothing, {"faults": "crash"}, True),
+        (calls_nothing, {"faults": "crash"}, False),
+        pytest.param(calls_nothing, {"faults": "crash", "seeds": 50}, True, marks=pytest.mark.slow),
+        (serves_without_huton, {}, False),
+        pytest.param(serves_without_huton, {"seeds": 50}, False, marks=pytest.mark.slow),
         (calls_nothing, {"faults": "clock_skew"}, False),
         (calls_nothing, {}, False),
         (lambda cluster: cluster.bucket("a").get("b"), {"faults": "all"}, False),
