@@ -20,6 +20,8 @@ from benchmarks.clusters import parse_agent_command
 from benchmarks.compare import FAILURE_SIGNALS, compare
 from benchmarks.django_cache import format_django_cache, measure_django_cache
 from benchmarks.embedded import format_embedded, measure_embedded
+from benchmarks.indexes import HEADER as INDEXES_HEADER
+from benchmarks.indexes import measure_indexes
 from benchmarks.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
 from benchmarks.reads import format_reads, measure_reads
 from benchmarks.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases
@@ -176,6 +178,28 @@ def reads_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
         cases = measure_reads(work_dir, rounds, seconds)
     click.echo("\n".join(format_reads(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command(epilog="\b\nExample:\n  python -m benchmarks indexes --rows 20000 --rounds 5")
+@rounds_option(default=15)
+@click.option(
+    "--rows",
+    type=click.IntRange(1000),
+    multiple=True,
+    default=(20_000, 200_000),
+    show_default=True,
+    help="Number of rows. Repeat it for several sizes.",
+)
+@directory_option
+def indexes(rounds: int, rows: tuple[int, ...], directory: Path | None) -> None:
+    """Compare batched writes and lookups with SQLite, on records with two indexes.
+
+    The node is embedded in a trio program. Both systems sync every batch, and encode and decode the records.
+    """
+    click.echo("\n".join(INDEXES_HEADER))
+    for count in rows:
+        with _work_directory(directory) as work_dir:
+            click.echo("\n".join(trio.run(measure_indexes, work_dir, count, rounds)))
 
 
 @main.command("queue", epilog="\b\nExample:\n  python -m benchmarks queue --rounds 3 --backlog 100000")
