@@ -9,7 +9,7 @@ import msgspec
 from huton._runtime.backend.fencing import fencing_condition, lock_lost_error
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.backend.submit import submit_transaction
-from huton._runtime.backend.transactions.transaction_buffer import PendingPut, build_operations
+from huton._runtime.backend.transactions.pending_operations import PendingPut, build_operations
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._server.http.bulk import JsonEntry, decode_json_lines, text_or_bytes
 from huton._server.http.locks import pop_fencing_token

@@ -1,11 +1,40 @@
-"""The operations that a transaction has buffered, apart from its plain writes of strings."""
+"""The writes that a transaction has buffered: plain writes of strings, and all other operations."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+import attrs
+
+from huton.core.kv.commands import Delete, SetWithOptions
 from huton.core.kv.declarations import Operation
+
+
+@attrs.frozen
+class PendingPut:
+    """A buffered write: the value, its TTL in nanoseconds (None for no expiry), and whether to keep the old TTL."""
+
+    value: bytes
+    ttl: int | None
+    keep_ttl: bool
+
+
+def build_operations(writes: Mapping[bytes, Mapping[bytes, PendingPut | None]]) -> Iterable[Operation]:
+    """Yield the operations that commit *writes*.
+
+    Each bucket gets one operation for its deletions, and one operation for each group of keys with the same TTL.
+    """
+    for bucket, keys in writes.items():
+        deleted = tuple([key for key, pending in keys.items() if pending is None])
+        if deleted:
+            yield Delete(bucket, deleted)
+        by_ttl: dict[tuple[int | None, bool], list[tuple[bytes, bytes]]] = {}
+        for key, pending in keys.items():
+            if pending is not None:
+                by_ttl.setdefault((pending.ttl, pending.keep_ttl), []).append((key, pending.value))
+        for (ttl, keep_ttl), items in by_ttl.items():
+            yield SetWithOptions(bucket, tuple(items), ttl, keep_ttl)
 
 
 class Elements(NamedTuple):
@@ -72,6 +101,10 @@ class PendingOperations:
     def keys(self, bucket: bytes) -> list[bytes]:
         """Return the keys in *bucket* that the operations change."""
         return list(self._indexes.get(bucket, ()))
+
+    def string_keys(self, bucket: bytes) -> list[bytes]:
+        """Return those of ``keys`` to which an operation writes a string."""
+        return [key for key in self.keys(bucket) if SetWithOptions in map(type, self.select(bucket, key))]
 
     def select(self, bucket: bytes, key: bytes, elements: Elements | None = None) -> list[Operation]:
         """Return the operations on *key* in order. With *elements*, omit some that cannot affect them."""
