@@ -24,11 +24,10 @@ from huton._server.redis.connection import CommandRun
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
 from huton._server.redis.write_batching import BATCH_KEYS_MAX, WriteBatch, batch_pipeline, submit_one, writes_in_turn
-from huton._util.version import DATA_VERSION
 from huton.core.kv.commands import check_key, check_keys, encode_command
 from huton.core.kv.keyspace import get_entry
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
-from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.redis.command_table import REVISED_MAX, TABLE
 from huton.core.kv.values.expiry import TTL_COMMANDS
 from huton.errors import InvalidRequest, RequestError, WrongType
 
@@ -154,7 +153,7 @@ async def _execute_writes(
         except RequestError as error:
             return [session.server.error_reply(error)] * len(run)
     run = run[: writes_in_turn(session, run)]
-    if session.backend.data_version < DATA_VERSION:
+    if session.backend.data_version < REVISED_MAX:
         # A command that needs a newer version suspends before it submits or fails, so it must run alone.
         for position, (action, write) in enumerate(run):
             if needs_call(write) and session.backend.data_version < TABLE[write[0].upper()].revised:

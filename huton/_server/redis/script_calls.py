@@ -8,9 +8,9 @@ from typing import Final
 from huton._runtime.backend.submit import linearizable_state, prefer_version, submit
 from huton._server.redis.resp import Command, ErrorReply, Reply
 from huton._server.redis.session import RedisSession
-from huton._util.version import DATA_VERSION
 from huton.core.access.policy import WRITE
 from huton.core.kv.limits import WORDS_MAX
+from huton.core.kv.redis.command_table import REVISED_MAX
 from huton.core.kv.redis.replies import FailureReply, decode_reply
 from huton.core.kv.results import CallResult
 from huton.core.kv.scripts.operation import ScriptCall
@@ -44,7 +44,7 @@ def make_script_call(session: RedisSession, command: Command, *, only_frees: boo
 async def request_script_version(session: RedisSession, command: Command) -> None:
     """Ask for the data version that the script in *command* needs. Without it, the script runs as before."""
     backend, name = session.backend, command[0].upper()
-    if backend.data_version >= DATA_VERSION:
+    if backend.data_version >= REVISED_MAX:
         return
     text: bytes | None = command[-1] if name == b"SCRIPT" else command[1]
     if name.startswith(b"EVALSHA"):

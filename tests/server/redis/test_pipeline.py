@@ -43,7 +43,7 @@ def test_run_is_equivalent_to_sequential_commands(sent: list[tuple[str, ...]], k
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(write_batching, "BATCH_KEYS_MAX", keys)
         patch.setattr(write_batching, "BATCH_BYTES_MAX", size)
-        node, connection = connect()
+        node, connection = connect(DATA_VERSION)
         answered = exchange(node, connection, b"".join(packed([word.encode() for word in command]) for command in sent))
     for command in sent:
         reply = encode_reply(model.answer(command))

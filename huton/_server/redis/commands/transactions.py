@@ -51,7 +51,6 @@ from huton._server.redis.script_calls import SCRIPTS_SINCE, request_script_versi
 from huton._server.redis.session import RedisSession
 from huton._server.redis.write_batching import WriteBatch, batch_writes, submit_one
 from huton._util.pacing import paced
-from huton._util.version import DATA_VERSION
 from huton.core.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -65,7 +64,7 @@ from huton.core.kv.conditions import Condition
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.keyspace import remaining_ns
 from huton.core.kv.redis.arguments import is_redis_cursor
-from huton.core.kv.redis.command_table import ALL_KEYS, CALLS_SINCE, TABLE
+from huton.core.kv.redis.command_table import ALL_KEYS, CALLS_SINCE, REVISED_MAX, TABLE
 from huton.core.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.core.kv.scripts.operation import SCRIPT_COMMANDS
 from huton.core.kv.transactions import TransactionPart, evaluate_reads, is_read_only
@@ -267,7 +266,7 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
 
 async def _request_version(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> None:
     """Ask for the data version that the *queued* commands need."""
-    if session.backend.data_version < DATA_VERSION:
+    if session.backend.data_version < REVISED_MAX:
         versions = [row.preferred_version(command) for _, command in queued if (row := TABLE.get(command[0].upper()))]
         await prefer_version(session.backend, max([TransactionCommand.since, *versions]))
         for _, command in queued:

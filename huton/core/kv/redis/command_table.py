@@ -94,6 +94,9 @@ class TableRow:
         return max([len(word) for at, word in enumerate(words) if at not in keys], default=0)
 
 
+REVISED_MAX: Final = 12
+"""No command or script needs a newer data version, so from this one on, a server does not look for what they need."""
+
 TABLE: Final[dict[bytes, TableRow]] = {}
 """The commands by upper-case name. Importing ``huton.core.kv.commands`` fills the table."""
 
@@ -114,6 +117,7 @@ def command(  # noqa: PLR0917  # the columns of Redis' command table
 
     def decorate(function: F) -> F:
         assert name not in TABLE, f"{name.decode()} is in the table twice"
+        assert max(since, revised) <= REVISED_MAX
         TABLE[name] = TableRow(group, function, arity, summary, flags, keys, since, max(since, revised), cursor)
         return function
 

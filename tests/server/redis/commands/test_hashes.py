@@ -109,7 +109,7 @@ async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pyte
                     monkeypatch.setitem(
                         TABLE, name, attrs.evolve(TABLE[name], since=DATA_VERSION + 1, revised=DATA_VERSION + 1)
                     )
-                monkeypatch.setattr("huton._server.redis.pipeline.DATA_VERSION", DATA_VERSION + 1)
+                monkeypatch.setattr("huton._server.redis.pipeline.REVISED_MAX", DATA_VERSION + 1)
                 mixed = client.pipeline(transaction=False).set("a", 1).hset("g", "f", 1).set("a", 1)
                 earlier, refusal, later = mixed.execute(raise_on_error=False)
                 assert (earlier, "upgrade it first" in str(refusal), later) == (True, True, True)
