@@ -8,7 +8,9 @@ import sys
 import tarfile
 from pathlib import Path
 
+import huton.sync
 from tests.support.archives import extract
+from tests.support.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 
@@ -41,6 +43,11 @@ def released_python(directory: Path) -> tuple[str, ...]:
     """Extract the last release's package into *directory*, and return the command of a Python that imports it."""
     extract_release(directory, "huton")
     return python_for(directory)
+
+
+def create_released_directory(path: Path) -> None:
+    """Create a data directory that the last release can open. A new one would have this release's data version."""
+    huton.sync.open(path, shared=False, data_version=LAST_DATA_VERSION, timeout=DEADLINE_S).close()
 
 
 def installed(directory: Path) -> tuple[str, ...]:

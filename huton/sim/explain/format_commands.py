@@ -195,7 +195,7 @@ def _format_condition(condition: Any) -> str:  # noqa: PLR0911  # one for each t
         return f"{_format_key(condition)} is {'not ' if condition.negate else ''}at revision {revisions}"
     if isinstance(condition, conditions.ValueIs):
         return f"{_format_key(condition)} is {format_value(condition.value)}"
-    if isinstance(condition, conditions.RangeUnchanged):
+    if isinstance(condition, conditions.RangeUnchanged | conditions.IndexUnchanged):
         return (
             f"{condition.count} keys of {format_value(condition.bucket)} are unchanged since revision "
             f"{condition.revision}"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from huton.core.raft.types import DATA_VERSION
-from tests.support.releases import LAST_DATA_VERSION, released_python
+from tests.support.releases import LAST_DATA_VERSION, create_released_directory, released_python
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -147,6 +147,7 @@ print(run.info().result)
 @pytest.mark.parametrize("first", ["old", pytest.param("new", marks=pytest.mark.long)])
 def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, first: str) -> None:
     pythons = [released_python(tmp_path / "released"), CURRENT][:: 1 if first == "old" else -1]
+    create_released_directory(tmp_path / "data")
 
     for turn in range(4):
         command = [*pythons[turn % 2], "-c", TAKE_TURN, str(tmp_path / "data"), str(turn)]

@@ -9,7 +9,7 @@ import pytest
 
 import huton.sync
 from huton.core.archive import commits
-from tests.support.releases import released_python
+from tests.support.releases import LAST_DATA_VERSION, released_python
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real_time]
@@ -29,7 +29,7 @@ def test_last_release_restores_a_moment_within_a_merged_segment_and_continues_th
     (tmp_path / "release").mkdir()
     python, moments = released_python(tmp_path / "release"), []
     settings = SETTINGS | {"restore": str(backups), "backup_dir": str(backups)}
-    with huton.sync.open(tmp_path / "new", **settings) as node:
+    with huton.sync.open(tmp_path / "new", data_version=LAST_DATA_VERSION, **settings) as node:
         for _ in range(20):
             node.bucket("b").increment("n")
             moments.append(time.time() + 0.01)

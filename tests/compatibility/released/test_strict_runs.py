@@ -11,7 +11,7 @@ import huton
 import huton.sync
 from tests.compatibility.released import strict_runs
 from tests.compatibility.released.strict_runs import UNFINISHED, command, run_of, tasks
-from tests.support.releases import released_python
+from tests.support.releases import create_released_directory, released_python
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -51,6 +51,7 @@ def test_frozen_runs_finish_without_repeating_an_effect(tmp_path, monkeypatch):
 @pytest.mark.parametrize("turns", ["new old new", "new new old", "old new old"])
 def test_workers_of_both_versions_take_turns(tmp_path, turns):
     pythons = {"old": released_python(tmp_path / "release"), "new": [sys.executable]}
+    create_released_directory(tmp_path / "data")
     for version, commands in zip(turns.split(), [("begin", "rename"), ("first",), ("second",)], strict=True):
         program = [*pythons[version], "-", "data", *commands]
         subprocess.run(program, input=Path(strict_runs.__file__).read_bytes(), cwd=tmp_path, check=True)

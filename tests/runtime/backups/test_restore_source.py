@@ -225,13 +225,15 @@ async def test_a_start_fails_if_it_cannot_store_its_claim(fetch, name, monkeypat
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("backup_url", [None, URL])
-@pytest.mark.parametrize("version", [11, DATA_VERSION, DATA_VERSION + 1])
-async def test_a_backup_has_the_version_and_the_upgrade_of_its_timeline(fetch, version, backup_url):
+@pytest.mark.parametrize(
+    ("version", "expected"), [(11, DATA_VERSION_MIN), (DATA_VERSION, DATA_VERSION), (DATA_VERSION + 1, DATA_VERSION)]
+)
+async def test_a_backup_has_the_version_and_the_upgrade_of_its_timeline(fetch, version, expected, backup_url):
     store_timeline(1, data_version=version, upgrade=UPGRADE)
     store(5)
     state = await fetch(backup_url=backup_url)
 
-    assert (state.data_version, state.upgrade) == (DATA_VERSION, UPGRADE)
+    assert (state.data_version, state.upgrade) == (expected, UPGRADE)
 
 
 @pytest.mark.real_time

@@ -93,7 +93,7 @@ async def test_a_pinned_version_stays_and_its_hold_begins_afterwards():
     assert member.offer == (NEWEST, 12)
     member.hold.pin(12)
     assert (member.offer, member.hold.held_until(12)) == ((12, 12), None)
-    with pytest.raises(NotUpgraded, match="a cluster member"):
+    with pytest.raises(NotUpgraded, match="a program of an older release"):
         await member.hold.request(13)
 
     await trio.sleep(5)

@@ -24,12 +24,14 @@ from huton.core.kv.conditions import (
     AtRevision,
     Condition,
     ExpiryIs,
+    IndexUnchanged,
     LeaseHeld,
     LockHeld,
     RangeUnchanged,
     StayedAbsent,
     ValueIs,
 )
+from huton.core.kv.indexes.state import Definition, Field
 from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch
 from huton.errors import CommandFailed
@@ -101,11 +103,13 @@ def test_commands_are_decoded(command: object, expected: str) -> None:
 
 def test_every_transaction_condition_has_a_description() -> None:
     """A condition type without a description would make the whole explanation fail."""
+    by_name = Definition((Field((b"name",), "text", False, None),), False)
     descriptions = {
         AtRevision(b"users", b"ada", (3, 4), True): "users/ada is not at revision 3 or 4",
         ValueIs(b"users", b"ada", b"1"): "users/ada is 1",
         ExpiryIs(b"users", b"ada", 0): "the expiry of users/ada is unchanged",
         RangeUnchanged(b"users", b"a", b"b", 2, 7): "2 keys of users are unchanged since revision 7",
+        IndexUnchanged(b"users", by_name, b"a", b"b", 3, 7): "3 keys of users are unchanged since revision 7",
         LockHeld(b"nightly", 9): "lock nightly is held with fencing token 9",
         LeaseHeld(b"mail", 4, 9): "job 4 of mail is leased with fence 9",
         StayedAbsent(b"users", b"ada", 9): "users/ada has been absent since revision 9",
