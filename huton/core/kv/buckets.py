@@ -47,8 +47,8 @@ class BucketUsage:
 
     Attributes:
         keys: the number of keys.
-        size: the bytes of all keys and values, plus 128 for each key. It is None if the bucket has no size limit, and
-            while the cluster is measuring a large bucket that has just been given a limit.
+        size: the bytes of all keys and values, plus 128 for each key, plus the entries of indexes. It is None if the
+            bucket has no size limit, and while the cluster is measuring a large bucket that has just been given one.
         size_limit: the size above which keys are evicted, or None if the bucket never evicts.
     """
 
@@ -58,7 +58,7 @@ class BucketUsage:
 
 
 def bucket_usage(reader: StateReader, bucket: bytes) -> BucketUsage:
-    """Return the usage of *bucket*. This costs two lookups."""
+    """Return the usage of *bucket*."""
     _, limit, size, _ = read_account(reader, bucket) or (bucket, None, None, 0)
     return BucketUsage(count_keys(reader, bucket), size, limit)
 

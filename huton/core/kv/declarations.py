@@ -66,7 +66,8 @@ class Operation(LogCommand, frozen=True):
 
         Raises:
             CommandFailed: the operation failed. An operation must raise this before it writes anything, because the
-                enclosing transaction may continue without undoing the operation's writes.
+                enclosing transaction may continue without undoing the operation's writes. Only a refusal may come
+                later, because it ends the transaction: see ``huton.core.kv.redis.refusals``.
         """
         raise NotImplementedError
 

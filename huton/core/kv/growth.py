@@ -12,11 +12,13 @@ from typing import Final
 import msgspec
 
 from huton._util.pacing import CURRENT, pace
-from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command, frees_space
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command, encode_command, frees_space
 from huton.core.kv.coordination.locks import ForceRelease, LockCommand, Release, Renew, Withdraw
 from huton.core.kv.coordination.rate_limits import Hit
-from huton.core.kv.declarations import LogCommand
-from huton.core.kv.limits import LIMITS, VALUE_BYTES_CAP
+from huton.core.kv.declarations import LogCommand, Operation
+from huton.core.kv.indexes.commands import BuildStep, CreateIndex
+from huton.core.kv.indexes.state import INDEXES_MAX, LAST_INDEX_KEY, Definition, list_indexes
+from huton.core.kv.limits import KEY_BYTES_MAX, LIMITS, VALUE_BYTES_CAP
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.queues.commands import PutJobs
 from huton.core.kv.redis.calls import Call
@@ -32,11 +34,20 @@ SIZE_FACTOR: Final = 8
 ELEMENT_BYTES: Final = 1 << 10
 """Data that is part of a command needs at most ``SIZE_FACTOR`` times its size, and this much for each key or element.
 
-That covers indexes, which repeat the keys, and pages that are half empty.
+That covers the records for expiry and eviction, which repeat the keys, and pages that are half empty.
 """
 
 COPIED_BYTES: Final = 16 << 10
 """The pages that a checkpoint copies to store one key or element."""
+
+INDEX_ENTRY_BYTES: Final = 3 * KEY_BYTES_MAX
+"""The most space for an entry of a secondary index, which can be far longer than its command."""
+
+BUILD_STEP_BYTES: Final = 1 << 19
+"""The most space for the entries that one step of a build adds."""
+
+RECENT_BUCKETS_MAX: Final = 1_024
+"""Bounds allow for the latest ``CreateIndex`` commands of this many buckets. Older ones have been applied."""
 
 RECORD_BYTES: Final = 200
 """What a measurement adds to each record, for its headers on disk or its objects in memory."""
@@ -87,6 +98,19 @@ _ONE_KEY_TAGS: Final = _tags(_ONE_KEY) | _tags(LockCommand)
 _PLAIN_TAGS: Final = _ONE_KEY_TAGS | _tags(_PLAIN)
 _CALL_TAGS: Final = frozenset([msgspec.msgpack.encode(Call.__struct_config__.tag)])
 
+_OUT_OF_SPACE: Final = encode_command(BuildStep(is_out_of_space=True))
+
+
+class _Head(msgspec.Struct, array_like=True, gc=False):
+    """The first fields of a plain command or of a ``Call``. *name* is its bucket, if it has one."""
+
+    tag: int
+    name: bytes
+
+
+_decode_head: Final = msgspec.msgpack.Decoder(_Head).decode
+_definition: Final = attrgetter("definition")
+_name: Final = attrgetter("name")
 _tag: Final = itemgetter(slice(1, 2))
 _first: Final = itemgetter(0)
 _words: Final = attrgetter("words")
@@ -94,10 +118,37 @@ _decode_call: Final = msgspec.msgpack.Decoder(Call).decode
 
 
 class KeyValueGrowth:
-    """The ``Growth`` of the key-value state machine."""
+    """The ``Growth`` of the key-value state machine. *state* is the applied state, in which it looks up indexes."""
+
+    def __init__(self, state: StateReader) -> None:
+        self._state = state
+        self._recent_indexes: dict[bytes, tuple[Definition, ...]] = {}
 
     def is_plain(self, commands: Sequence[bytes]) -> bool:
-        return _PLAIN_TAGS.issuperset(map(_tag, commands))
+        return _PLAIN_TAGS.issuperset(map(_tag, commands)) and not self._may_index(commands)
+
+    def _may_index(self, commands: Sequence[bytes]) -> bool:
+        """Return whether one of *commands*, which begin with a ``_Head``, may write to a bucket with an index."""
+        if self._state.get_cached(LAST_INDEX_KEY) is None and not self._recent_indexes:
+            return False
+        try:
+            return any(map(self._count_indexes, set(map(_name, map(_decode_head, commands)))))
+        except msgspec.DecodeError:
+            return True
+
+    def _count_indexes(self, bucket: bytes) -> int:
+        stored, recent = list_indexes(self._state, bucket), self._recent_indexes.get(bucket, ())
+        return len({*recent, *map(_definition, stored)}) if recent else len(stored)
+
+    def _note_index(self, command: CreateIndex) -> None:
+        """Count the index of *command* from now on, because later writes are admitted before it is applied."""
+        recent = self._recent_indexes
+        recent[command.bucket] = (*recent.pop(command.bucket, ()), command.definition)[-INDEXES_MAX:]
+        if len(recent) > RECENT_BUCKETS_MAX:
+            del recent[next(iter(recent))]
+
+    def cancel(self, command: bytes) -> bytes:
+        return _OUT_OF_SPACE  # No other maintenance command needs space.
 
     def bound(self, commands: Sequence[bytes], size: int, stored: int) -> int:
         # Pipelines of ordinary commands take the first two paths, which run no bytecode for each command.
@@ -106,13 +157,17 @@ class KeyValueGrowth:
             return 0
         elements = len(commands) if tags <= _ONE_KEY_TAGS else _count_plain_words(commands) if tags == _CALL_TAGS else 0
         created = rewritten = 0
-        if not elements:
+        if not elements or self._may_index(commands):
             total = _Total()
             for command in commands:
                 total.add_encoded(command)
             if not total.elements:
                 return 0
-            elements, created, rewritten = total.elements, total.created, total.rewritten
+            for each in total.new_indexes:
+                self._note_index(each)
+            entries = sum([self._count_indexes(name) * keys for name, keys in total.written.items()])
+            elements, rewritten = total.elements + entries, total.rewritten
+            created = total.created + entries * INDEX_ENTRY_BYTES
         rewritten += elements * COPIED_BYTES
         return SIZE_FACTOR * size + elements * ELEMENT_BYTES + created + min(rewritten, 2 * stored)
 
@@ -136,10 +191,14 @@ class _Total:
         elements: the keys and elements that they name.
         created: the bytes of new data that is not part of the commands.
         rewritten: the bytes of existing data that they store again.
+        written: for each bucket, the most keys that they write. Scripts have their own limit.
+        new_indexes: those that create an index.
     """
 
     def __init__(self) -> None:
         self.elements = self.created = self.rewritten = 0
+        self.written: dict[bytes, int] = {}
+        self.new_indexes: list[CreateIndex] = []
         self._has_script = False
         self._padded: set[tuple[bytes, ...]] = set()
 
@@ -160,8 +219,13 @@ class _Total:
             pass
         elif isinstance(command, Call):
             self._add_call(command)
+        elif isinstance(command, CreateIndex | BuildStep):
+            self.elements += BUILD_STEP_BYTES // ELEMENT_BYTES
+            self.new_indexes += [command] if isinstance(command, CreateIndex) else []
         else:
-            self.elements += getattr(command, "key_count", 1) or 1
+            self.elements += (keys := getattr(command, "key_count", 1) or 1)
+            if isinstance(command, Operation):
+                self.written[command.bucket] = self.written.get(command.bucket, 0) + keys
             if isinstance(command, strings.Overwrite):
                 self.created += 2 * min(command.offset, command.bytes_max)
             if not isinstance(command, _PLAIN):
@@ -170,6 +234,8 @@ class _Total:
     def _add_call(self, call: Call) -> None:
         name = call.words[0].upper()
         self.elements += len(call.words)
+        for bucket in call.buckets:
+            self.written[bucket] = self.written.get(bucket, 0) + len(call.words)
         if name in _PADDING_CALLS:
             if (key := (call.bucket, *call.words[1:2])) not in self._padded:
                 self._padded.add(key)

@@ -26,6 +26,7 @@ from typing import Final
 import msgspec
 
 from huton._util.text import quote_bytes
+from huton.core.kv.indexes.state import indexes_size
 from huton.core.kv.keyspace import (
     bucket_key,
     bucket_prefix,
@@ -94,7 +95,7 @@ class SizeAccount:
 
     Attributes:
         limit: the size limit in bytes.
-        size: the total ``entry_size`` of the keys in the index.
+        size: the total ``entry_size`` of the keys in the index, plus the size of the bucket's secondary indexes.
     """
 
     def __init__(self, state: StateWriter, name: bytes, key_prefix: bytes, record: bytes) -> None:
@@ -110,6 +111,8 @@ class SizeAccount:
         self._first_expiring, self._first_written = fields[5], fields[6]
         # Keys from this one onward may be missing from the index. None means that the bucket is completely measured.
         self._unmeasured = fields[7]
+        # The part of the size that the secondary indexes store in their own records.
+        self._indexed = 0
         self._state, self._name, self._key_prefix, self._record = state, name, key_prefix, record
         self._index = b"p" + key_prefix + self._generation.to_bytes(8, "big")
         self._by_expiry, self._by_write = self._index + b"e", self._index + b"w"
@@ -130,6 +133,11 @@ class SizeAccount:
             raise ValueTooLarge(
                 f"the key and its value need {size} bytes, but the bucket's size limit is {self.limit} bytes"
             )
+
+    def add_indexed(self, size: int) -> None:
+        """Note that the bucket's secondary indexes add *size* more bytes."""
+        self.size += size
+        self._indexed += size
 
     def replace(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Note that the stored record of *key* changed from *old* to *new*. None means that there is no record."""
@@ -159,6 +167,8 @@ class SizeAccount:
         The caller must delete each key before it takes the next one.
         """
         floor, own_revision = self.limit - self.limit // BATCH_SHARE, revision.to_bytes(8, "big")
+        if self._indexed:  # Each evicted value must be read.
+            floor = max(floor, self.limit - STEP_BYTES_MAX)
         for count, (key, record) in enumerate(islice(self._eviction_order(cluster_time), keys_max)):
             if self.size <= self._ceiling and (
                 count >= BATCH_KEYS
@@ -210,7 +220,8 @@ class SizeAccount:
     def save(self) -> None:
         """Store the account if it has changed."""
         bounds = self._first_expiring, self._first_written, self._unmeasured
-        record = _encode((self.limit, self.size, self._ceiling, self._evicted, self._generation, *bounds))
+        size = self.size - self._indexed
+        record = _encode((self.limit, size, self._ceiling, self._evicted, self._generation, *bounds))
         if record != self._record:
             self._state.put(account_key(self._name), record)
 
@@ -276,7 +287,7 @@ def restored_account(bucket: bytes, limit: int) -> Iterator[tuple[bytes, bytes]]
 def read_account(reader: StateReader, bucket: bytes) -> LimitedBucket | None:
     """Return the limit and the size of *bucket*, or None if it has no size limit."""
     record = reader.get(account_key(bucket))
-    return None if record is None else _summarize(bucket, record)
+    return None if record is None else _summarize(reader, bucket, record)
 
 
 def all_fit(reader: StateReader, bucket: bytes, items: Sequence[tuple[bytes, bytes]]) -> bool:
@@ -284,14 +295,14 @@ def all_fit(reader: StateReader, bucket: bytes, items: Sequence[tuple[bytes, byt
     record = reader.get_cached(account_key(bucket))
     if record is None:
         return True
-    limit = _summarize(bucket, record)[1]
+    limit: int = _decode(record)[0]
     return max([len(key) + len(value) for key, value in items]) + KEY_OVERHEAD_BYTES <= limit
 
 
 def limited_buckets(reader: StateReader) -> Iterator[LimitedBucket]:
     """Yield all buckets that have a size limit, including empty ones, in byte order."""
     for state_key, record in reader.scan(b"m", b"n"):
-        yield _summarize(state_key[1:], record)
+        yield _summarize(reader, state_key[1:], record)
 
 
 def has_backlog(reader: StateReader) -> bool:
@@ -361,6 +372,6 @@ def _index_prefix(state_key: bytes) -> bytes:
     return state_key[: 1 + key_prefix_length(state_key[1:]) + 8]
 
 
-def _summarize(bucket: bytes, record: bytes) -> LimitedBucket:
+def _summarize(reader: StateReader, bucket: bytes, record: bytes) -> LimitedBucket:
     fields: _Fields = _decode(record)
-    return bucket, fields[0], fields[1] if fields[7] is None else None, fields[3]
+    return bucket, fields[0], fields[1] + indexes_size(reader, bucket) if fields[7] is None else None, fields[3]

@@ -180,6 +180,27 @@ class Admission:
                     self._start_trial(growth)
         return tuple(admitted)
 
+    def admit_maintenance(self, command: bytes, count: int) -> list[bytes]:
+        """Return what to propose for *count* copies of the maintenance *command*. Nothing means: ask again later.
+
+        Maintenance that needs space never uses the reserve. It is given up if even a checkpoint cannot make room.
+        """
+        growth, overlay = self._growth, self._applied.overlay
+        if growth is None or not (bound := growth.bound([command], len(command), 0)):
+            return [command] * count
+        try:
+            space = self._free_space()
+        except (OSError, StorageError):
+            return [command]  # Writing the entry reports the error.
+        room = min(space.state, self._free_memory() // MEMORY_FACTOR, self._quorum_room(space.state_used))
+        pending = 2 * overlay.bytes_total + self._claimed
+        fitting = min(room - pending, self._own_room(space, pending).pages) // bound
+        if self._raft.disk_full or room < bound or (fitting <= 0 and not pending):
+            return [growth.cancel(command)]
+        if fitting <= 0:
+            self._request_checkpoint()
+        return [command] * min(count, fitting)
+
     def finish(self, id: RequestId, outcomes: list[WriteOutcome]) -> None:
         """Release the claim of the proposal *id*, and insert the outcomes of its refused commands into *outcomes*."""
         self._claimed -= self._claims.pop(id, 0)

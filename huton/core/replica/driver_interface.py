@@ -141,6 +141,10 @@ class Growth(Protocol):
         """Return the most space that an entry of *size* bytes with *commands* needs, in a state of *stored* bytes."""
         ...
 
+    def cancel(self, command: bytes) -> bytes:
+        """Return the command that gives up the work of the maintenance *command*, and frees its space."""
+        ...
+
     def start_trial(self, state: StateReader, page: int, has_memory: Callable[[], bool]) -> Trial:
         """Return a trial on *state*, whose storage has the page size *page*."""
         ...

@@ -18,6 +18,7 @@ from typing import Final
 
 from huton.core.raft import Raft
 from huton.core.raft.types import Index
+from huton.core.replica.admission import Admission
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.driver_interface import ReplicaConfig
 from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
@@ -93,20 +94,23 @@ class LeaderMaintenance:
         due = None if self._machine is None else self._machine.next_maintenance(overlay)
         return due is not None and due[0] <= overlay.cluster_time + duration_ns
 
-    def pop_due_entry(self, now: int) -> bytes | None:
-        """Return the entry to propose now, if one is due. The caller must then call ``on_proposed``."""
+    def pop_due_entry(self, now: int, admission: Admission) -> bytes | None:
+        """Return the entry to propose now, if one is due and has room. The caller must then call ``on_proposed``."""
         due = self._next_due()
         if due is None or due[0] > now:
             return None
         _, command, count = due
         self._written_at = now
+        commands = admission.admit_maintenance(command, count) if count else []
+        if count and not commands:
+            return None
         client_changes = self._client_changes()
         self._credit_spent = (
-            min(self._credit_spent + count * self._command_cost, client_changes)
+            min(self._credit_spent + len(commands) * self._command_cost, client_changes)
             if self._has_backlog
             else client_changes
         )
-        return encode_batch([(NO_SESSION, 0, [(0, command)] * count)] if count else [])
+        return encode_batch([(NO_SESSION, 0, [(0, each) for each in commands])] if count else [])
 
     def on_proposed(self) -> None:
         """Record that the Raft core has appended or rejected the entry from ``pop_due_entry``."""

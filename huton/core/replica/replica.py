@@ -502,7 +502,7 @@ class Replica:
 
     def _run_maintenance(self, now: int) -> None:
         """Leader: propose a maintenance entry if one is due."""
-        entry = self._maintenance.pop_due_entry(now) if self._requests.is_leader else None
+        entry = self._maintenance.pop_due_entry(now, self.admission) if self._requests.is_leader else None
         if entry is not None:
             self._step_raft(now, core_events.Propose(((INTERNAL_REQUEST_ID, entry),)))
             self._maintenance.on_proposed()

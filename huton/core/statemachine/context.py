@@ -166,9 +166,21 @@ class ApplyContext:
             events are removed again.
         earlier_work: the total ``work`` of the earlier commands in the same log entry.
         work: a command adds to this the work that its size and its writes do not show, in units of about 0.1 µs.
+        index_work, claims: private to the key-value state machine, which counts here the command's work on indexes,
+            and notes each bucket and key whose uniqueness it must check at the end.
     """
 
-    __slots__ = ("changes", "cluster_time", "earlier_work", "index", "revision", "version", "work")
+    __slots__ = (
+        "changes",
+        "claims",
+        "cluster_time",
+        "earlier_work",
+        "index",
+        "index_work",
+        "revision",
+        "version",
+        "work",
+    )
 
     # Handwritten: every write creates one on each member, and attrs' ``__init__`` is several times slower under mypyc.
     def __init__(
@@ -186,3 +198,5 @@ class ApplyContext:
         self.changes = ChangeBuffer() if changes is None else changes
         self.earlier_work = 0
         self.work = 0
+        self.index_work = 0
+        self.claims: dict[tuple[bytes, bytes], None] | None = None

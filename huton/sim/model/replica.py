@@ -141,7 +141,7 @@ def make_replica(
         epoch=incarnation,
         frees_space=frees_space,
     )
-    replica.admission.enable(KeyValueGrowth(), free_space, lambda: UNLIMITED_BYTES)
+    replica.admission.enable(KeyValueGrowth(replica.state), free_space, lambda: UNLIMITED_BYTES)
     if machine.pacer is not None:
         replica.apply_in_slices(machine.pacer, partial(ObservedForecast, world.checks.run_state.predictions))
     return replica

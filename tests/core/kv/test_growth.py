@@ -30,7 +30,7 @@ from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed
 from tests.core.kv.machine_harness import MachineHarness
 
-GROWTH = KeyValueGrowth()
+GROWTH = KeyValueGrowth(MachineHarness(DATA_VERSION).state)
 MIB = 1 << 20
 PAGE = 4096
 

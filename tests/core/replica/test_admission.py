@@ -76,7 +76,7 @@ class QuotaCluster(Cluster):
             epoch=1,
             frees_space=frees_space,
         )
-        replica.admission.enable(KeyValueGrowth(), partial(self._free_space, name), lambda: 1 << 60)
+        replica.admission.enable(KeyValueGrowth(replica.state), partial(self._free_space, name), lambda: 1 << 60)
         return replica
 
     def _free_space(self, name: NodeId) -> FreeSpace:

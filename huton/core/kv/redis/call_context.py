@@ -78,11 +78,13 @@ def run_command(environment: CallEnvironment, state: StateWriter, bucket: bytes,
             limit = environment.value_bytes_max
             raise CommandFailed(VALUE_TOO_LONG, f"expected a value of at most {limit} bytes, got {longest}")
     scratch, changes = ScratchState(state, environment.meter), environment.context.changes
-    change_count = len(changes)
+    change_count, index_work = len(changes), environment.context.index_work
     try:
         call = CallContext(environment, scratch, bucket)
         reply = row.function(call, words)
         call.save()
+        if environment.context.index_work > index_work:
+            environment.meter.spend(environment.context.index_work - index_work)
         environment.meter.count_written(scratch.changes)
     except CommandFailed:
         changes.truncate(change_count)

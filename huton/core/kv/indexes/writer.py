@@ -1,0 +1,270 @@
+"""Keep the indexes of a bucket equal to its keys, and build new ones. ``huton.core.kv.indexes.state`` has the layout.
+
+``BucketWriter`` calls ``BucketIndexes.replace`` for each value that it changes. A write whose position in a unique
+index is taken leaves a *claim* in its ``ApplyContext``, and ``BucketIndexes.settle`` decides at the end of the command.
+A transaction can therefore swap two values.
+
+Only a complete index refuses writes. A value that does not fit an unfinished index fails the build instead, whether
+the build or the write meets it first.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from huton._util.pacing import pace
+from huton.core.kv.indexes.state import (
+    BUILDS_KEY,
+    INDEXES_MAX,
+    LAST_INDEX_KEY,
+    OUT_OF_SPACE,
+    SIZE,
+    TOO_MANY_INDEXES,
+    Definition,
+    StoredIndex,
+    decode_indexes,
+    encode_record,
+    entry_size,
+    index_size,
+    indexes_key,
+    indexes_size,
+    parse_value,
+    size_key,
+    unfinished_builds,
+)
+from huton.core.kv.keyspace import discard_prefix, is_expired, prefix_end, record_kind, record_payload, value_size
+from huton.core.kv.limits import LIMITS
+from huton.core.kv.size_limit import SizeAccount
+from huton.core.kv.work import TOO_MUCH_WORK
+from huton.core.statemachine import ApplyContext, StateWriter
+from huton.errors import CommandFailed, UniqueViolation
+
+ENTRY_BYTES_PER_UNIT: Final = 2
+"""Reading a value costs one unit of work for each byte, and writing an entry one for this many bytes of its size.
+
+The limit on a command's work thus bounds both its duration and the memory that its entries need.
+"""
+
+STEP_KEYS_MAX: int = 256
+STEP_BYTES_MAX: int = 1 << 17
+"""One step of a build ends once it has read this many keys, or has read and written this many bytes."""
+
+_Members = dict[bytes, bytes] | CommandFailed
+
+
+class BucketIndexes:
+    """The indexes of one bucket, as one command changes them. Call ``save`` afterwards.
+
+    Args:
+        key_prefix: the prefix under which the bucket's keys are stored.
+        account: the bucket's size account, to which the entries count, if it has a size limit.
+    """
+
+    def __init__(
+        self, context: ApplyContext, state: StateWriter, name: bytes, key_prefix: bytes, account: SizeAccount | None
+    ) -> None:
+        self._context, self._state, self._name = context, state, name
+        self._key_prefix, self._account = key_prefix, account
+        record = state.get_cached(indexes_key(name))
+        self._indexes: tuple[StoredIndex, ...] = () if record is None else decode_indexes(record)
+        self._are_complete = all(index.unbuilt is None for index in self._indexes)
+        # The unsaved change in the size of each index whose entries have changed, by its prefix.
+        self._growth: dict[bytes, int] = {}
+        if account is not None:
+            account.add_indexed(indexes_size(state, name))
+
+    def replace(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Note that the stored record of *key* changes from *old* to *new*. None means that there is no record.
+
+        Raises:
+            CommandFailed: *new* does not fit an index, or does not fit the size limit with its entries, or the command
+                has done too much work. Each of these is a refusal, so the whole command is undone.
+        """
+        indexes = self._indexes
+        if not self._are_complete and not (indexes := tuple([index for index in indexes if index.covers(key)])):
+            return
+        before, after, size = self._read(key, old), self._read(key, new), 0
+        for index in indexes:
+            left = None if old is None or before is None else self._held_entry(index, key, old, before)
+            try:
+                entry = None if after is None else _entry(index, key, after)
+            except CommandFailed as error:
+                self._refuse(index, error)
+                continue
+            if left is not None and left != entry:
+                self._state.delete(left)
+                self._grow(index, -entry_size(left, key))
+            if entry is not None:
+                size += entry_size(entry, key)
+                if left != entry and self._take(index, entry, key) is not None:
+                    self._context.claims = claims = self._context.claims or {}
+                    claims[self._name, key] = None
+        if self._account is not None and new is not None and size:
+            self._account.check_fits(key, value_size(new) + size)
+
+    def _read(self, key: bytes, record: bytes | None) -> _Members | None:
+        """Return what ``parse_value`` returns or raises, or None if *record* is not that of a string."""
+        if record is None or record_kind(record):
+            return None
+        value = record_payload(record)
+        self._spend(len(value))
+        try:
+            return parse_value(key, value)
+        except CommandFailed as error:
+            return error
+
+    def _spend(self, units: int) -> None:
+        pace(units // 10)
+        self._context.index_work += units
+        if self._context.index_work > LIMITS.work:
+            reason = f"the command would change too many indexed values at once (the limit is {LIMITS.work:,} units"
+            raise CommandFailed(TOO_MUCH_WORK, f"{reason} of work); nothing was written")
+
+    def _held_entry(self, index: StoredIndex, key: bytes, record: bytes, members: _Members) -> bytes | None:
+        """Return the state key of the entry of *key*. A key may lack it while it has a claim, or has expired."""
+        try:
+            entry = _entry(index, key, members)
+        except CommandFailed:
+            return None  # The build has skipped the key, which had expired.
+        may_lack_it = index.definition.is_unique or is_expired(record, self._context.cluster_time)
+        return None if may_lack_it and self._state.get(entry) != key else entry
+
+    def _take(self, index: StoredIndex, entry: bytes, key: bytes) -> bytes | None:
+        """Give *entry* to *key*, unless another unexpired key holds it. Return that key."""
+        state, size = self._state, entry_size(entry, key)
+        self._spend(size // ENTRY_BYTES_PER_UNIT)
+        if index.definition.is_unique and (holder := state.get(entry)) is not None:
+            if holder == key:
+                return None
+            record = state.get(self._key_prefix + holder)
+            if record is not None and not is_expired(record, self._context.cluster_time):
+                return holder
+            size -= entry_size(entry, holder)
+        state.put(entry, key)
+        self._grow(index, size)
+        return None
+
+    def _grow(self, index: StoredIndex, size: int) -> None:
+        self._growth[index.prefix] = self._growth.get(index.prefix, 0) + size
+        if self._account is not None:
+            self._account.add_indexed(size)
+
+    def settle(self, key: bytes) -> None:
+        """Grant the claims of *key*, as it is now stored, or raise ``UniqueViolation``."""
+        members = self._read(key, self._state.get(self._key_prefix + key))
+        for index in self._indexes:
+            if members is not None and index.definition.is_unique and index.covers(key):
+                try:
+                    self._add(index, key, members)
+                except UniqueViolation as error:
+                    self._refuse(index, error)
+
+    def _add(self, index: StoredIndex, key: bytes, members: _Members) -> int:
+        """Store the entry of *key* and return its size, or raise ``CommandFailed``."""
+        entry = _entry(index, key, members)
+        if (holder := self._take(index, entry, key)) is not None:
+            label = index.definition.label
+            raise UniqueViolation(f"the keys {key[:100]!r} and {holder[:100]!r} cannot have the same {label}")
+        return entry_size(entry, key)
+
+    def _refuse(self, index: StoredIndex, error: CommandFailed) -> None:
+        """Raise *error* if *index* is complete, and otherwise end its build with it."""
+        if index.unbuilt is None:
+            raise error
+        self._discard(index, replace(index, unbuilt=b"", failure=(error.code, str(error))))
+
+    def save(self) -> None:
+        """Store the sizes that have changed."""
+        for index in self._indexes:
+            if index.prefix in self._growth:
+                size = index_size(self._state, index) + self._growth.pop(index.prefix)
+                self._state.put(size_key(index.prefix), SIZE.pack(size))
+
+    # ------------------------------------------------------------------ whole indexes
+
+    def clear(self) -> None:
+        """Note that the bucket was cleared. It keeps its indexes, which are complete now unless they have failed."""
+        for index in self._indexes:
+            if index.failure is None:
+                self._discard(index, StoredIndex(index.definition, self._next_prefix(), None))
+
+    def create(self, definition: Definition) -> bool:
+        """Add an empty index, unless it exists and has not failed. Return whether anything has changed."""
+        kept = [index for index in self._indexes if index.failure is None]
+        if definition in [index.definition for index in kept]:
+            return False
+        if len(kept) >= INDEXES_MAX:
+            raise CommandFailed(TOO_MANY_INDEXES, f"a bucket can have at most {INDEXES_MAX} indexes: drop one first")
+        failed = [index for index in self._indexes if index.failure and index.definition != definition]
+        self._store([*kept, *failed[-INDEXES_MAX:], StoredIndex(definition, self._next_prefix(), b"")])
+        return True
+
+    def drop(self, definition: Definition) -> bool:
+        """Delete an index, and return whether it existed."""
+        for index in self._indexes:
+            if index.definition == definition:
+                self._discard(index, None)
+                return True
+        return False
+
+    def build(self, *, is_out_of_space: bool = False) -> None:
+        """Do one step of the oldest unfinished build, or fail it if the cluster *is_out_of_space*."""
+        index = next((index for index in self._indexes if index.is_building), None)
+        if index is None:
+            return
+        try:
+            if is_out_of_space:
+                reason = "the disk, the storage quota or ulimit -v leaves no room for the index on"
+                raise CommandFailed(OUT_OF_SPACE, f"{reason} {index.definition.label}")
+            advanced = self._add_next_keys(index)
+        except CommandFailed as error:
+            self._refuse(index, error)
+        else:
+            self._store([advanced if each is index else each for each in self._indexes])
+
+    def _add_next_keys(self, index: StoredIndex) -> StoredIndex:
+        prefix, count, size = self._key_prefix, 0, 0
+        for state_key, record in self._state.scan(prefix + (index.unbuilt or b""), prefix_end(prefix)):
+            key = state_key[len(prefix) :]
+            if count == STEP_KEYS_MAX or size >= STEP_BYTES_MAX:
+                return replace(index, unbuilt=key, scanned=index.scanned + count)
+            count, size = count + 1, size + len(record)
+            if not is_expired(record, self._context.cluster_time) and (members := self._read(key, record)) is not None:
+                size += self._add(index, key, members)
+        return replace(index, unbuilt=None, scanned=index.scanned + count)
+
+    def _discard(self, index: StoredIndex, successor: StoredIndex | None) -> None:
+        """Replace *index* with *successor*, if there is one, and have ``Sweep`` commands delete its entries."""
+        if index.failure is None:
+            size = index_size(self._state, index) + self._growth.pop(index.prefix, 0)
+            if self._account is not None:
+                self._account.add_indexed(-size)
+            self._state.delete(size_key(index.prefix))
+            discard_prefix(self._state, index.prefix)
+        indexes = [successor if each is index else each for each in self._indexes]
+        self._store([each for each in indexes if each is not None])
+
+    def _next_prefix(self) -> bytes:
+        number = (int.from_bytes(self._state.get(LAST_INDEX_KEY) or b"", "big") + 1).to_bytes(8, "big")
+        self._state.put(LAST_INDEX_KEY, number)
+        return b"J" + number
+
+    def _store(self, indexes: list[StoredIndex]) -> None:
+        self._indexes, self._are_complete = tuple(indexes), False
+        # The bucket goes to the back, so that builds in different buckets take turns.
+        builds = [name for name in unfinished_builds(self._state) if name != self._name]
+        if any(index.is_building for index in indexes):
+            builds.append(self._name)
+        for state_key, items in ((indexes_key(self._name), indexes), (BUILDS_KEY, builds)):
+            if items:
+                self._state.put(state_key, encode_record(items))
+            else:
+                self._state.delete(state_key)
+
+
+def _entry(index: StoredIndex, key: bytes, members: _Members) -> bytes:
+    if isinstance(members, CommandFailed):
+        raise members
+    return index.prefix + index.definition.position(key, members)
