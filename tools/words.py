@@ -88,7 +88,6 @@ REPLACEMENTS: Final = (
     ),
     _sync_only("Reads need no await. ", ""),
     ("        Raises:\n            WrongThread: the caller is not in the node's event loop.", "", ""),
-    _sync_only("are those of ``Bucket``, without await.", "are those of ``Bucket``."),
     (
         "\n        env: the clock, network and storage to use; the real ones by default.",
         "",

@@ -29,7 +29,6 @@ __all__ = [
     "Key",
     "Seconds",
     "Ttl",
-    "bound_bytes",
     "check_address",
     "check_batch",
     "check_error",
@@ -121,18 +120,13 @@ def key_bytes(key: Key) -> bytes:
         raise InvalidRequest(f"the key cannot be encoded as UTF-8: {error}") from None
 
 
-def bound_bytes(bound: Key | None) -> bytes | None:
-    """Convert a scan's start or stop key with ``key_bytes``; None stays None."""
-    return None if bound is None else key_bytes(bound)
-
-
-def check_batch(keys: Sequence[Key]) -> tuple[bytes, ...]:
+def check_batch(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes) -> tuple[bytes, ...]:
     """Validate *keys*, which may be empty, and return them as bytes.
 
     Raises:
         InvalidRequest: a key is invalid, or there are more than ``KEYS_MAX`` keys.
     """
-    converted = keys_bytes(keys)
+    converted = keys_bytes(keys, convert)
     return check_keys(converted) if converted else ()
 
 

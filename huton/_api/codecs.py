@@ -9,12 +9,13 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, Generic, Literal, TypeVar, cast, get_args
+from typing import Any, Final, Generic, Literal, cast, get_args
 
 import attrs
 import msgspec
 
 from huton._api.arguments import Items, Key, item_bytes, key_bytes
+from huton._api.paging import Page
 from huton._api.values.pydantic_models import dump_model
 from huton._runtime.backend.changes import Batch, Change, K
 from huton._runtime.backend.transactions.tracked_entries import TrackedEntry
@@ -23,7 +24,15 @@ from huton.core.kv.entry import CollectionEntry, KeyValue
 from huton.core.kv.limits import VALUE_BYTES_CAP, check_value, describe_value, to_builtin
 from huton.errors import InvalidRequest
 
+if sys.version_info >= (3, 13):
+    from typing import TypeVar
+else:
+    from typing_extensions import TypeVar
+
 V = TypeVar("V")
+
+E = TypeVar("E", default=KeyValue)
+"""The type of a bucket's entries."""
 
 Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]
 """A pair of functions ``(encode, decode)`` that convert a value to bytes and back."""
@@ -86,9 +95,12 @@ class Coder(Generic[V, K]):
                 pass  # ``key_bytes`` reports the error.
         return key if type(key) is bytes else key_bytes(key)
 
-    def encode_bound(self, bound: Key | None) -> bytes | None:
-        """Return the start or stop key of a range as bytes; None stays None."""
-        return None if bound is None else self.encode_key(bound)
+    def encode_range(
+        self, prefix: Key, start: Key | None, stop: Key | None
+    ) -> tuple[bytes, bytes | None, bytes | None]:
+        """Return the prefix and the bounds of a range as bytes."""
+        encode = self.encode_key
+        return encode(prefix), None if start is None else encode(start), None if stop is None else encode(stop)
 
     def decode_key(self, key: bytes) -> K:
         """Return the stored *key* in the bucket's key type."""
@@ -194,13 +206,23 @@ class Coder(Generic[V, K]):
         value = self.decode(raw.key, raw.value)
         return Entry(self.decode_key(raw.key), value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
 
-    def decode_optional_entry(self, raw: KeyValue | None) -> Entry[V, K] | None:
+    # Any: an ``Entry``, or a ``KeyValue`` if the bucket has neither a codec nor a key type.
+
+    def decode_optional_entry(self, raw: KeyValue | None) -> Any | None:
         """Like ``decode_entry``, but None stays None."""
         return None if raw is None else self.decode_entry(raw)
 
-    def decode_entries(self, raw: Iterable[KeyValue]) -> list[Entry[V, K]]:
+    def decode_optional_entries(self, raw: Iterable[KeyValue | None]) -> list[Any]:
+        """Call ``decode_optional_entry`` for each item of *raw*."""
+        return list(map(self.decode_optional_entry, raw))
+
+    def decode_entries(self, raw: list[KeyValue]) -> list[Any]:
         """Decode the values of *raw*. A decoding error is deferred until the caller accesses that value."""
         return [self._decode_entry_or_defer(entry) for entry in raw]
+
+    def decode_page(self, raw: Page[KeyValue]) -> Page[Any]:
+        """Like ``decode_entries``, with the cursor of *raw*."""
+        return Page(self.decode_entries(raw), raw.cursor)
 
     def _decode_entry_or_defer(self, raw: KeyValue) -> Entry[V, K]:
         try:
@@ -448,12 +470,21 @@ def _describe_type(value: object) -> str:
     return value.__name__ if isinstance(value, type) else describe_value(value)
 
 
+def _unchanged(raw: Any) -> Any:
+    return raw
+
+
 class _NoCodec(Coder[bytes, bytes]):
-    """Reports a value of the wrong type as ``Bucket.set`` does, without blaming a codec."""
+    """Leaves entries as they are stored, and reports a value of the wrong type without blaming a codec."""
 
     def encode(self, value: bytes) -> bytes:
         return check_value(value, VALUE_BYTES_CAP)
 
+    encode_key = staticmethod(key_bytes)
+    encode_items = staticmethod(item_bytes)
+    decode_optional_entry = decode_optional_entries = staticmethod(_unchanged)
+    decode_entries = decode_page = decode_batch = staticmethod(_unchanged)
 
-NO_CODEC: Final = _NoCodec(make_coder(None).codec)
-"""The coder for the handles of a bucket that has neither a codec nor a key type."""
+
+NO_CODEC: Final[Coder[Any, Any]] = _NoCodec(make_coder(None).codec)
+"""The coder of a bucket that has neither a codec nor a key type."""

@@ -9,21 +9,22 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
+import trio
 from msgspec.structs import replace
 
-from huton._api.arguments import Key, bound_bytes, check_flag, key_bytes
+from huton._api.arguments import Key, check_flag
+from huton._api.codecs import Coder
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.transactions.transaction_buffer import PageScan
-from huton._runtime.eventloop.interrupts import protected_methods
+from huton._util.signatures import K
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import check_limit, check_range
 from huton.core.kv.queries import Page, PageQuery, ScanQuery
 from huton.errors import InvalidRequest, WrongType
 
 __all__ = [
-    "AsyncMap",
     "AsyncPageIterator",
     "Item",
     "PageIterator",
@@ -37,7 +38,6 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-U = TypeVar("U")
 
 Item = tuple[bytes, bytes | None]
 """A stored key and its value, which is None for a collection."""
@@ -50,27 +50,41 @@ A remote node also refuses a scan whose result is too large. The next limit is t
 
 
 def scan_query(
-    bucket: bytes, prefix: Key, start: Key | None, stop: Key | None, limit: int | None, *, reverse: bool
+    bucket: bytes,
+    coder: Coder[Any, Any],
+    prefix: Key,
+    *,
+    start: Key | None,
+    stop: Key | None,
+    limit: int | None,
+    reverse: bool,
 ) -> ScanQuery:
     """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
 
     Raises:
         InvalidRequest: an argument has the wrong type or is out of range.
     """
-    bounds = key_bytes(prefix), bound_bytes(start), bound_bytes(stop), check_limit(limit)
+    bounds = *coder.encode_range(prefix, start, stop), check_limit(limit)
     check_range(*bounds)
     return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
 
 
 def page_query(
-    bucket: bytes, prefix: Key, *, start: Key | None, stop: Key | None, reverse: bool, keys_only: bool
+    bucket: bytes,
+    coder: Coder[Any, Any],
+    prefix: Key,
+    *,
+    start: Key | None,
+    stop: Key | None,
+    reverse: bool,
+    keys_only: bool,
 ) -> PageQuery:
     """Validate the arguments of ``Bucket.keys``, and return the query for the first page.
 
     Raises:
         InvalidRequest: an argument has the wrong type or is out of range.
     """
-    scan = scan_query(bucket, prefix, start, stop, None, reverse=reverse)
+    scan = scan_query(bucket, coder, prefix, start=start, stop=stop, limit=None, reverse=reverse)
     return PageQuery(bucket, scan.prefix, scan.start, scan.stop, scan.reverse, keys_only)
 
 
@@ -108,24 +122,24 @@ def _as_page(query: PageQuery, entries: list[KeyValue], limit: int) -> Page:
     return items, len(entries) == limit
 
 
-def key_of(item: Item) -> bytes:
+def key_of(coder: Coder[Any, K], item: Item) -> K:
     """Return the key of the ``(key, value)`` pair *item*."""
-    return item[0]
+    return coder.decode_key(item[0])
 
 
-def value_of(item: Item) -> bytes:
+def value_of(coder: Coder[T, Any], item: Item) -> T:
     """Return the value of the ``(key, value)`` pair *item*, or raise ``WrongType`` if the key holds a collection."""
     if item[1] is None:
         raise WrongType(
             f"the key {item[0]!r} holds a collection, not a string: pass a prefix that leaves it out, or use keys() or "
             "scan()"
         )
-    return item[1]
+    return coder.decode(item[0], item[1])
 
 
-def item_of(item: Item) -> tuple[bytes, bytes]:
+def item_of(coder: Coder[T, K], item: Item) -> tuple[K, T]:
     """Like ``value_of``, but return the key too."""
-    return item[0], value_of(item)
+    return coder.decode_key(item[0]), value_of(coder, item)
 
 
 class _Position(Generic[T]):
@@ -166,7 +180,6 @@ class PageIterator(_Position[T], Iterator[T]):
         return self._select(self._items.popleft())
 
 
-@protected_methods
 class AsyncPageIterator(_Position[T], AsyncIterator[T]):
     """Like ``PageIterator``, but asynchronous. It yields to other tasks once per page."""
 
@@ -181,16 +194,9 @@ class AsyncPageIterator(_Position[T], AsyncIterator[T]):
             query = self._query
             if query is None:
                 raise StopAsyncIteration
-            self._add_page(query, await self._read(query))
+            await self._fetch(query)
         return self._select(self._items.popleft())
 
-
-class AsyncMap(AsyncIterator[U], Generic[T, U]):
-    """The built-in ``map``, for an asynchronous iterator."""
-
-    def __init__(self, function: Callable[[T], U], items: AsyncIterator[T]) -> None:
-        self._function = function
-        self._items = items
-
-    async def __anext__(self) -> U:
-        return self._function(await anext(self._items))
+    @trio.lowlevel.enable_ki_protection  # Unlike ``__anext__``, which calls the program's codec.
+    async def _fetch(self, query: PageQuery) -> None:
+        self._add_page(query, await self._read(query))

@@ -12,10 +12,10 @@ from weakref import finalize
 import trio
 
 from huton._api.arguments import Key
-from huton._api.codecs import Coder, make_coder
+from huton._api.codecs import NO_CODEC, Coder
 from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._api.watch import Watch
-from huton._runtime.backend.changes import Batch, K
+from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.interrupts import protected_methods
@@ -107,7 +107,15 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
-    def __init__(self, watch: Watch, bucket: bytes, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
+    def __init__(  # noqa: PLR0917  # the bucket, and the range in it
+        self,
+        watch: Watch,
+        bucket: bytes,
+        prefix: bytes,
+        max_bytes: int,
+        backend: NodeBackend,
+        coder: Coder[V, KeyT] = NO_CODEC,
+    ) -> None:
         self._max_bytes = to_builtin(max_bytes)
         if type(self._max_bytes) is not int or self._max_bytes <= 0:
             raise InvalidRequest(f"max_bytes is {describe_value(self._max_bytes)}: expected a positive integer")
@@ -115,7 +123,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         self._bucket = bucket
         self._prefix = prefix
         self._backend = backend
-        self._coder: Coder[V, KeyT] = make_coder(None)
+        self._coder = coder
         self._pid = real_pid()
         self._contents = _Contents()
         # The contents that a reset has delivered so far. They replace ``_contents`` once they are complete.
@@ -221,12 +229,6 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             slot.value = self._coder.decode(self._prefix + key, slot.data)
         value: V = slot.value
         return value
-
-    def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
-        """Make this new mirror decode its keys and values with *coder*, and return it."""
-        mirror: Mirror[Any, Any] = self
-        mirror._coder = coder
-        return mirror
 
     # ------------------------------------------------------------------ following the watch
 

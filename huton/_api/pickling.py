@@ -25,7 +25,7 @@ import attrs
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
 from huton._api.codecs import NO_CODEC, Coder, UnpickledType, coder_arguments, make_coder
-from huton._api.coded_bucket import CodedBucket
+from huton._api.coded_bucket import CodedBucket, CodedBucketView, CodedTransactionBucket
 from huton._api.collections.access import TransactionAccess, ViewAccess
 from huton._api.collections.deques import StoredDeque
 from huton._api.collections.dicts import StoredDict
@@ -90,8 +90,10 @@ REFUSALS: Final[dict[type, tuple[str, str]]] = {
 }
 """The classes whose state belongs to one process, each with a description and the advice for its error message."""
 
+REFUSALS.update({CodedBucketView: REFUSALS[BucketView], CodedTransactionBucket: REFUSALS[TransactionBucket]})
+
 OWN_ATTRIBUTES: Final = frozenset(
-    ("_access", "_backend", "_backend_try_get", "_coder", "_inner", "_loop", "_name", "_options", "_raw", "_target")
+    ("_access", "_backend", "_backend_try_get", "_closed", "_coder", "_inner", "_loop", "_name", "_options", "_target")
 )
 """The attributes that huton sets on handles. The call that creates a handle sets them again, so no pickle has them."""
 
@@ -242,7 +244,7 @@ def _reduce_bucket(bucket: Any) -> _Call:
 
 
 def _reduce_coded_bucket(bucket: Any) -> _Call:
-    return methodcaller("bucket", bucket.name, **coder_arguments(bucket._coder)), (_node_of(bucket._raw),)
+    return methodcaller("bucket", bucket.name, **coder_arguments(bucket._coder)), (_node_of(bucket),)
 
 
 def _reduce_queue(queue: Any) -> _Call:

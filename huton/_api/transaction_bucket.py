@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
+from typing import TypeVar
 
-from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
+from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, parse_write_ttl
 from huton._api.bucket_view import BucketView
-from huton._api.codecs import NO_CODEC
+from huton._api.codecs import NO_CODEC, Coder, E
 from huton._api.collections.access import TransactionAccess
 from huton._api.collections.target import make_target
 from huton._api.collections.views_and_transactions import (
@@ -20,6 +21,8 @@ from huton._runtime.backend.key_conditions import check_presence
 from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.public import public
+from huton._util.signatures import K
+from huton._util.signatures import ValueT as V
 from huton.core.kv.commands import (
     OnlyIf,
     check_amount,
@@ -33,9 +36,11 @@ from huton.core.kv.queries import TtlQuery
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed
 
+R = TypeVar("R")
+
 
 @public("huton")
-class TransactionBucket(BucketView):
+class TransactionBucket(BucketView[V, K, E]):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
 
     Writes take effect when the transaction commits, so they return no revision, and a TTL starts at the commit. Until
@@ -57,33 +62,34 @@ class TransactionBucket(BucketView):
     ``rotate`` as one for each step. ``del bucket[key]`` also reads the key.
     """
 
-    def __init__(self, buffer: TransactionBuffer, name: bytes) -> None:
-        super().__init__(buffer, name)
+    def __init__(self, buffer: TransactionBuffer, name: bytes, coder: Coder[V, K] = NO_CODEC) -> None:
+        super().__init__(buffer, name, coder)
         self._transaction = buffer
 
     def _buffer(self) -> TransactionBuffer:
         self._transaction.check_open()
         return self._transaction
 
-    def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+    def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set *key* to *value*. *ttl* and *only_if* are as for ``Bucket.set``.
 
         Raises:
             CompareFailed: the *only_if* condition is not met.
         """
-        self._transaction.run(self._put({key_bytes(key): value}, ttl, only_if))
+        self._perform(self._put({self._coder.encode_key(key): self._coder.encode(value)}, ttl, only_if))
 
-    def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+    def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
-        self._transaction.run(self._put(item_bytes(items), ttl, only_if))
+        self._perform(self._put(self._coder.encode_items(items), ttl, only_if))
 
-    def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
+    def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
 
         Raises:
             CompareFailed: the key has a different revision, or this transaction has already set it.
         """
-        self._transaction.run(self._compare_and_set(key, value, expected_revision, ttl))
+        encoded, data = self._coder.encode_key(key), self._coder.encode(value)
+        self._perform(self._compare_and_set(encoded, data, expected_revision, ttl))
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
@@ -91,15 +97,13 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
         """
-        self._transaction.run(self._compare_and_delete(key, expected_revision))
+        self._perform(self._compare_and_delete(self._coder.encode_key(key), expected_revision))
 
     def delete(self, *keys: Key) -> None:
         """Delete *keys*, without reading them. Missing keys are ignored."""
-        buffer = self._buffer()
-        for key in check_batch(keys):
-            buffer.delete(self._name, key)
+        self._run(self._delete, check_batch(keys, self._coder.encode_key))
 
-    def __setitem__(self, key: Key, value: bytes) -> None:
+    def __setitem__(self, key: Key, value: V) -> None:
         self.set(key, value)
 
     def __delitem__(self, key: Key) -> None:
@@ -109,7 +113,7 @@ class TransactionBucket(BucketView):
 
     def clear(self) -> None:
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
-        self._buffer().clear(self._name)
+        self._run(self._clear)
 
     def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
@@ -118,38 +122,61 @@ class TransactionBucket(BucketView):
             CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
-        return self._transaction.run(self._increment(key, amount, ttl, only_if))
+        return self._perform(self._increment(self._coder.encode_key(key), amount, ttl, only_if))
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
-        return self._transaction.run(self._expire(key, ttl))
+        return self._perform(self._expire(self._coder.encode_key(key), ttl))
 
     def persist(self, key: Key) -> bool:
         """Remove the time to live of *key*, and return whether it had one."""
-        return self._transaction.run(self._persist(key))
+        return self._perform(self._persist(self._coder.encode_key(key)))
 
-    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
-        return TransactionDict(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+        return TransactionDict(self._access(key, ttl), self._coder)
 
-    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
-        return TransactionSet(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+        return TransactionSet(self._access(key, ttl), self._coder)
 
-    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
-        return TransactionDeque(
-            TransactionAccess(make_target(self._name, key, ttl, maxlen), self._transaction), NO_CODEC
-        )
+        return TransactionDeque(self._access(key, ttl, maxlen), self._coder)
 
-    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
-        return TransactionRanking(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+        return TransactionRanking(self._access(key, ttl), self._coder)
+
+    def _access(self, key: Key, ttl: Seconds | None, maxlen: int | None = None) -> TransactionAccess:
+        target = make_target(self._name, self._coder.encode_key(key), ttl, maxlen)
+        return TransactionAccess(target, self._transaction, run=self._run)
+
+    def _decode_scan(self, entries: list[KeyValue]) -> list[E]:
+        """Unlike other scans, do not defer decoding errors."""
+        return self._coder.decode_optional_entries(entries)
+
+    def _perform(self, steps: Steps[R]) -> R:
+        result: R = self._run(self._run_steps, steps)
+        return result
+
+    # ------------------------------------------------------------------ in the node's event loop
+
+    def _run_steps(self, steps: Steps[R]) -> R:
+        return self._transaction.run(steps)
+
+    def _delete(self, keys: Sequence[bytes]) -> None:
+        buffer = self._buffer()
+        for key in keys:
+            buffer.delete(self._name, key)
+
+    def _clear(self) -> None:
+        self._buffer().clear(self._name)
 
     # ------------------------------------------------------------------ writes that read; ``Bucket.within`` awaits them
 
-    def _entry(self, key: Key) -> Steps[KeyValue | None]:
-        checked = check_key(key_bytes(key))
+    def _entry(self, key: bytes) -> Steps[KeyValue | None]:
+        checked = check_key(key)
         return (yield from self._buffer().get(self._name, (checked,)))[0]
 
     def _put(self, items: Mapping[bytes, bytes], ttl: Ttl | None, only_if: OnlyIf | None) -> Steps[None]:
@@ -161,22 +188,22 @@ class TransactionBucket(BucketView):
         for key, value in checked:
             buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
 
-    def _compare_and_set(self, key: Key, value: bytes, expected_revision: int, ttl: Ttl | None) -> Steps[None]:
+    def _compare_and_set(self, key: bytes, value: bytes, expected_revision: int, ttl: Ttl | None) -> Steps[None]:
         expected = check_revision(expected_revision)
         entry = yield from self._entry(key)
         if (expected != 0) if entry is None else not 0 < entry.mod_revision == expected:
             raise CompareFailed("the key has a different revision")
-        yield from self._put({key_bytes(key): value}, ttl, None)
+        yield from self._put({key: value}, ttl, None)
 
-    def _compare_and_delete(self, key: Key, expected_revision: int) -> Steps[None]:
+    def _compare_and_delete(self, key: bytes, expected_revision: int) -> Steps[None]:
         expected = check_revision(expected_revision)
         entry = yield from self._entry(key)
         if entry is None or not 0 < entry.mod_revision == expected:
             raise CompareFailed("the key has a different revision or does not exist")
         self._buffer().delete(self._name, entry.key)
 
-    def _increment(self, key: Key, amount: int, ttl: Seconds | None, only_if: OnlyIf | None) -> Steps[int]:
-        checked, amount = check_key(key_bytes(key)), check_amount(amount)
+    def _increment(self, key: bytes, amount: int, ttl: Seconds | None, only_if: OnlyIf | None) -> Steps[int]:
+        checked, amount = check_key(key), check_amount(amount)
         duration_ns = None if ttl is None else ttl_ns(ttl)
         entry = yield from self._entry(checked)
         exists = entry is not None
@@ -185,15 +212,15 @@ class TransactionBucket(BucketView):
         self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
         return number
 
-    def _expire(self, key: Key, ttl: Seconds) -> Steps[bool]:
+    def _expire(self, key: bytes, ttl: Seconds) -> Steps[bool]:
         duration_ns = ttl_ns(ttl, allow_zero=True)
         entry = yield from self._entry(key)
         if entry is not None:
             self._buffer().expire(self._name, entry.key, duration_ns)
         return entry is not None
 
-    def _persist(self, key: Key) -> Steps[bool]:
-        checked = check_key(key_bytes(key))
+    def _persist(self, key: bytes) -> Steps[bool]:
+        checked = check_key(key)
         remaining = yield from self._transaction.evaluate(TtlQuery(self._name, checked))
         if remaining is not None:
             self._buffer().expire(self._name, checked, None)

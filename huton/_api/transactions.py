@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from huton._api.arguments import Seconds
 from huton._api.bucket import Bucket
 from huton._api.bypass import NESTED_MESSAGE, Scope, current_scope, refuse_bypass
-from huton._api.codecs import Codec, CodecName, TypedCodecName, make_coder
+from huton._api.codecs import Codec, CodecName, Coder, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedTransactionBucket
 from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._api.publishing import encode_message, publish_command
@@ -118,14 +118,13 @@ class Transaction:
         key_type: type[Any] | None = None,
     ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
         """Return the bucket *name* within this transaction; the arguments are those of ``Node.bucket``."""
-        bucket = TransactionBucket(self._buffer, check_bucket_name(name))
         if codec is None and type is None and key_type is None:
-            return bucket
-        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+            return TransactionBucket(self._buffer, check_bucket_name(name))
+        return CodedTransactionBucket(self._buffer, check_bucket_name(name), make_coder(codec, type, key_type))
 
-    def _join(self, backend: object, name: bytes) -> Bucket:
+    def _join(self, backend: object, name: bytes, coder: Coder[Any, Any]) -> Bucket[Any, Any, Any]:
         """Implement ``within`` for the bucket *name* on *backend*."""
-        return self._as_awaited().join(backend, name)
+        return self._as_awaited().join(backend, name, coder)
 
     def _as_awaited(self) -> AwaitedTransaction:
         if self._awaited is None:

@@ -102,10 +102,9 @@ class View:
         key_type: type[Any] | None = None,
     ) -> BucketView | CodedBucketView[Any, Any]:
         """Return the bucket *name* in this view; the arguments are those of ``Node.bucket``."""
-        bucket = BucketView(_ViewReader(self), check_bucket_name(name))
         if codec is None and type is None and key_type is None:
-            return bucket
-        return CodedBucketView(bucket, make_coder(codec, type, key_type))
+            return BucketView(_ViewReader(self), check_bucket_name(name))
+        return CodedBucketView(_ViewReader(self), check_bucket_name(name), make_coder(codec, type, key_type))
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""

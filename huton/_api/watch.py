@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import Literal
+from typing import Generic, Literal
 
 import trio
 
+from huton._api.codecs import NO_CODEC, Coder
 from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.interface import Cursor
-from huton._runtime.eventloop.interrupts import protected_methods
+from huton._runtime.eventloop.interrupts import interruptible, protected_methods
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
+from huton._util.signatures import K
+from huton._util.signatures import ValueT as V
 from huton._util.system.forks import real_pid
 
 
@@ -50,7 +53,7 @@ class ThreadConsumer:
 @public("huton")
 @closes_on_interrupt
 @protected_methods
-class Watch:
+class Watch(Generic[V, K]):
     """The stream of changes that ``Bucket.watch`` returns. Enter it in an ``async with`` block, and iterate over it.
 
     Each ``Batch`` contains the changes of one command. Batches arrive exactly once and in order. If the node no longer
@@ -61,6 +64,9 @@ class Watch:
     raises ``Closed`` when the node is closed. It raises ``NoLeader`` if the node has discovered a second cluster and
     stopped serving until an operator chooses one (see docs/operate/backup.md).
 
+    A value that the bucket's codec cannot decode does not affect other changes. Accessing that ``change.value`` raises
+    ``InvalidRequest``, and ``batch.update`` raises it after applying all other changes.
+
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
 
     If only other keys are being written, the watch gets an empty batch with a recent revision every few seconds. Above
@@ -69,8 +75,9 @@ class Watch:
     snapshot.
     """
 
-    def __init__(self, cursor: Cursor) -> None:
+    def __init__(self, cursor: Cursor, coder: Coder[V, K] = NO_CODEC) -> None:
         self._cursor = cursor
+        self._coder = coder
         self._pid = real_pid()
         # Serializes calls for the next batch, including a call from another thread that is still being cancelled.
         self._lock = trio.Lock()
@@ -101,12 +108,17 @@ class Watch:
         """
         return self._cursor.cluster_id
 
-    async def next(self) -> Batch[bytes]:
+    async def next(self) -> Batch[V, K]:
         """Wait for the next batch of changes, and return it. If the call is cancelled, no batch is lost.
 
         Raises:
             Closed: the watch or its node is closed.
         """
+        batch = await self._next_stored()
+        decode = self._coder.decode_batch
+        return decode(batch) if self._coder is NO_CODEC else interruptible(decode, batch)
+
+    async def _next_stored(self) -> Batch[bytes]:
         await trio.lowlevel.checkpoint()
         if self._has_ready_batch():
             batch = self._cursor.next_batch()
@@ -162,7 +174,7 @@ class Watch:
             self.is_finished, self.is_open = True, False
         self._cursor.close()
 
-    async def __aenter__(self) -> Watch:
+    async def __aenter__(self) -> Watch[V, K]:
         if self.is_open:
             self.close()
         self._is_opening = True
@@ -182,10 +194,10 @@ class Watch:
         self.close()
         return False
 
-    def __aiter__(self) -> Watch:
+    def __aiter__(self) -> Watch[V, K]:
         return self
 
-    async def __anext__(self) -> Batch[bytes]:
+    async def __anext__(self) -> Batch[V, K]:
         try:
             return await self.next()
         except Closed:

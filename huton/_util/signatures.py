@@ -11,6 +11,9 @@ else:
     from typing_extensions import TypeVar
 
 
+ValueT = TypeVar("ValueT", default=bytes)
+"""The type of a bucket's values."""
+
 K = TypeVar("K", bound=str | bytes, default=bytes)
 """The type in which a bucket returns its keys."""
 

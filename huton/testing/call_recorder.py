@@ -74,7 +74,7 @@ IGNORED_METHODS: Final = (
 )
 """Public methods that neither read nor write data."""
 
-BUFFERED_CLASSES: Final = re.compile(r"Transaction.|View|Iterator|AsyncMap")
+BUFFERED_CLASSES: Final = re.compile(r"Transaction.|View|Iterator")
 """Matches the classes whose methods mostly work on data that an earlier call fetched. No fault is aimed at them."""
 
 LOCAL_READS: Final = re.compile(r"_local$|Mirror\.(?!wait)")

@@ -89,7 +89,6 @@ def _defaults() -> Iterator[tuple[Callable[..., Any], str, float]]:
         yield api.Queue.work, "grace", LEASE_S
         for method in (api.Node.lock, api.Node.lead, api.Node.semaphore):
             yield method, "ttl", LEASE_S
-        for method in (api.Node.queue, api.Transaction.queue, api.Bucket.memoize, api.CodedBucket.memoize):
+        for method in (api.Node.queue, api.Transaction.queue, api.Bucket.memoize):
             yield method, "lease", LEASE_S
-        for method in (api.Bucket.memoize, api.CodedBucket.memoize):
-            yield method, "takeover_after", LEASE_S
+        yield api.Bucket.memoize, "takeover_after", LEASE_S

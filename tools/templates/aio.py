@@ -7,7 +7,8 @@ the node's event loop. mypy checks the copies.
 
 ``huton.sync`` gets the same methods without ``await``, unless ``sync.py`` has its own version.
 
-The buckets of views and transactions have the same methods on every runtime, so trio's coded classes wrap them too.
+The inner bucket has no codec, because a codec must run in the caller's thread. ``self._coder`` converts instead. The
+buckets of views and transactions have the same methods on every runtime, so all runtimes share trio's classes.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, Self, Unpack, cast
 
 from huton._api import arguments
+from huton._api import coded_bucket as inner_coded_bucket
 from huton._api import subscriptions as inner_subscriptions
 from huton._api import transactions as inner_transactions
 from huton._api import watch as inner_watch
@@ -38,24 +40,16 @@ from huton._api.bridge.asyncio import (
     wait_started,
 )
 from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
+from huton._api.bridge.closable import E
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import enter_block
+from huton._api.bucket_view import BucketView
 from huton._api.bypass import refuse_bypass
-from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, make_coder
+from huton._api.codecs import Codec, CodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
-from huton._api.collections.views_and_transactions import (
-    DequeView,
-    DictView,
-    RankingView,
-    SetView,
-    TransactionDeque,
-    TransactionDict,
-    TransactionRanking,
-    TransactionSet,
-)
 from huton._api.interrupt_cleanup import current_guard
-from huton._api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
+from huton._api.iteration import AsyncPageIterator, item_of, key_of, page_query, scan_query, value_of
 from huton._api.locks import as_leadership_term
 from huton._api.open import make_client_config
 from huton._api.publishing import encode_message
@@ -63,6 +57,7 @@ from huton._api.queues import queue as inner_queue
 from huton._api.queues import transaction_queue as inner_transaction_queue
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
+from huton._api.transaction_bucket import TransactionBucket
 from huton._api.views import UnopenedView
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken
@@ -82,7 +77,7 @@ from huton.aio import (
     V,
 )
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, WrongProcess, WrongType
+from huton.errors import Conflict, WrongProcess
 
 
 def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNodeContext[Node]:
@@ -225,58 +220,94 @@ class Node(SameRepr):
             retry_policy.finish(self._loop.call_soon)
 
 
-class Bucket(SameRepr):
-    async def get(self, key: Key, default: D | None, *, min_revision: int | None) -> bytes | D | None:
-        value = self._inner._try_get(key, min_revision)
+class Bucket(SameRepr, Generic[V, K, E]):
+    async def get(self, key: Key, default: D | None, *, min_revision: int | None) -> V | D | None:
+        if self._is_coded:
+            key = self._coder.encode_key(key)
+        value: Any = self._inner._try_get(key, min_revision)
         if value is DECLINED:
-            return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
-        await checkpoint()
-        return default if value is None else value
+            value = await call(self._loop, self._inner.get, key, min_revision=min_revision)
+        else:
+            await checkpoint()
+        if value is None:
+            return default
+        return self._coder.decode(cast("bytes", key), value) if self._is_coded else value
 
-    def keys(self, **forwarded: Any) -> AsyncIterator[bytes]:
-        query = page_query(self.name, **forwarded, keys_only=True)
-        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, key_of)
+    async def set(self, key: Key, value: V, **forwarded: Any) -> int:
+        if self._is_coded:
+            return await call(
+                self._loop, self._inner.set, self._coder.encode_key(key), self._coder.encode(value), **forwarded
+            )
+        return await call(self._loop, self._inner.set, key, value, **forwarded)
 
-    def values(self, **forwarded: Any) -> AsyncIterator[bytes]:
-        query = page_query(self.name, **forwarded, keys_only=False)
-        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
+    def get_local(self, key: Key, default: D | None) -> V | D | None:
+        if not self._is_coded:
+            return self._inner.get_local(key, default)
+        encoded = self._coder.encode_key(key)
+        data = self._inner.get_local(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
-    def items(self, **forwarded: Any) -> AsyncIterator[tuple[bytes, bytes]]:
-        query = page_query(self.name, **forwarded, keys_only=False)
-        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
+    async def scan(self, *, min_revision: int | None, **forwarded: Any) -> list[E]:
+        query = scan_query(self.name, self._coder, **forwarded)
+        return self._coder.decode_entries(await call(self._loop, self._inner._query, query, min_revision))
 
-    def __aiter__(self) -> AsyncIterator[bytes]:
+    def scan_local(self, **forwarded: Any) -> list[E]:
+        query = scan_query(self.name, self._coder, **forwarded)
+        return self._coder.decode_entries(self._loop.run_sync(self._inner._query_local, query))
+
+    def keys(self, **forwarded: Any) -> AsyncIterator[K]:
+        query = page_query(self.name, self._coder, **forwarded, keys_only=True)
+        select = partial(key_of, self._coder)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, select)
+
+    def values(self, **forwarded: Any) -> AsyncIterator[V]:
+        query = page_query(self.name, self._coder, **forwarded, keys_only=False)
+        select = partial(value_of, self._coder)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, select)
+
+    def items(self, **forwarded: Any) -> AsyncIterator[tuple[K, V]]:
+        query = page_query(self.name, self._coder, **forwarded, keys_only=False)
+        select = partial(item_of, self._coder)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, select)
+
+    def __aiter__(self) -> AsyncIterator[K]:
         return self.keys()
 
-    def as_dict(self, **forwarded: Any) -> StoredDict[bytes, bytes]:
-        return StoredDict(self._inner.as_dict(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+    def as_dict(self, key: Key, **forwarded: Any) -> StoredDict[V, K]:
+        access = self._inner.as_dict(self._coder.encode_key(key), **forwarded)._access
+        return StoredDict(access.through(partial(call, self._loop)), self._coder)
 
-    def as_set(self, **forwarded: Any) -> StoredSet[bytes]:
-        return StoredSet(self._inner.as_set(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+    def as_set(self, key: Key, **forwarded: Any) -> StoredSet[V]:
+        access = self._inner.as_set(self._coder.encode_key(key), **forwarded)._access
+        return StoredSet(access.through(partial(call, self._loop)), self._coder)
 
-    def as_deque(self, **forwarded: Any) -> StoredDeque[bytes]:
-        return StoredDeque(self._inner.as_deque(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+    def as_deque(self, key: Key, **forwarded: Any) -> StoredDeque[V]:
+        access = self._inner.as_deque(self._coder.encode_key(key), **forwarded)._access
+        return StoredDeque(access.through(partial(call, self._loop)), self._coder)
 
-    def as_ranking(self, **forwarded: Any) -> StoredRanking[bytes]:
-        return StoredRanking(self._inner.as_ranking(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+    def as_ranking(self, key: Key, **forwarded: Any) -> StoredRanking[V]:
+        access = self._inner.as_ranking(self._coder.encode_key(key), **forwarded)._access
+        return StoredRanking(access.through(partial(call, self._loop)), self._coder)
 
-    def within(self, transaction: Transaction) -> Bucket:
+    def within(self, transaction: Transaction) -> Self:
         if not isinstance(transaction, Transaction):
             raise arguments.not_a_transaction(transaction)
-        return Bucket(*join(self._inner, transaction._inner, transaction._loop))
+        bucket: Bucket = Bucket(*join(self._inner, transaction._inner, transaction._loop))
+        return cast("Self", CodedBucket(bucket, self._coder) if self._is_coded else bucket)
 
-    def watch(self, **forwarded: Any) -> Watch:
+    def watch(self, **forwarded: Any) -> Watch[V, K]:
         loop = pin_to_process(self._loop)
-        return Watch(self._inner.watch(**forwarded), loop)
+        return Watch(inner_coded_bucket.CodedBucket(self._inner, self._coder).watch(**forwarded), loop)
 
-    def mirror(self, **forwarded: Any) -> Mirror[bytes, bytes]:
+    def mirror(self, **forwarded: Any) -> Mirror[K, V]:
         loop = pin_to_process(self._loop)
-        return Mirror(self._inner.mirror(**forwarded), loop)
+        return Mirror(inner_coded_bucket.CodedBucket(self._inner, self._coder).mirror(**forwarded), loop)
 
     def memoize(self, **forwarded: Any) -> Memoizer:
         from huton._api.bridge.memoize import runners
 
-        return self._inner.memoize(**forwarded)._with_runners(runners(self._loop))
+        memoizer = self._inner.memoize(**forwarded)._with_runners(runners(self._loop))
+        return memoizer._with_coder(self._coder) if self._is_coded else memoizer
 
 
 class View(Resource):
@@ -288,10 +319,8 @@ class View(Resource):
         type: type[Any] | None,
         key_type: type[Any] | None,
     ) -> BucketView | CodedBucketView[Any, Any]:
-        bucket = BucketView(self._inner.bucket(name), self._loop)
-        if codec is None and type is None and key_type is None:
-            return bucket
-        return CodedBucketView(cast("Any", bucket), make_coder(codec, type, key_type))
+        make: Callable[..., BucketView | CodedBucketView[Any, Any]] = self._inner.bucket
+        return make(name, codec=codec, type=type, key_type=key_type)._through(self._loop.run_sync)
 
     def __enter__(self) -> View:
         return self
@@ -303,56 +332,6 @@ class View(Resource):
         return False
 
 
-class BucketView:
-    def keys(self, **forwarded: Any) -> Iterator[bytes]:
-        query = page_query(self.name, **forwarded, keys_only=True)
-        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, key_of)
-
-    def values(self, **forwarded: Any) -> Iterator[bytes]:
-        query = page_query(self.name, **forwarded, keys_only=False)
-        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, value_of)
-
-    def items(self, **forwarded: Any) -> Iterator[tuple[bytes, bytes]]:
-        query = page_query(self.name, **forwarded, keys_only=False)
-        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, item_of)
-
-    def as_dict(self, **forwarded: Any) -> DictView[bytes, bytes]:
-        return DictView(self._inner.as_dict(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_set(self, **forwarded: Any) -> SetView[bytes]:
-        return SetView(self._inner.as_set(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_deque(self, **forwarded: Any) -> DequeView[bytes]:
-        return DequeView(self._inner.as_deque(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_ranking(self, **forwarded: Any) -> RankingView[bytes]:
-        return RankingView(self._inner.as_ranking(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def __iter__(self) -> Iterator[bytes]:
-        return self.keys()
-
-    def __reversed__(self) -> Iterator[bytes]:
-        return self.keys(reverse=True)
-
-    def __getitem__(self, key: Key) -> bytes:
-        value = self.get(key)
-        if value is None:
-            raise KeyError(key)
-        return value
-
-    def __contains__(self, key: Key) -> bool:
-        try:
-            return self.get(key) is not None
-        except WrongType:
-            return True
-
-    def __len__(self) -> int:
-        return self.count()
-
-    def __bool__(self) -> bool:
-        return True
-
-
 class Transaction:
     def bucket(
         self,
@@ -362,10 +341,8 @@ class Transaction:
         type: type[Any] | None,
         key_type: type[Any] | None,
     ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
-        bucket = TransactionBucket(self._inner.bucket(name), self._loop)
-        if codec is None and type is None and key_type is None:
-            return bucket
-        return CodedTransactionBucket(cast("Any", bucket), make_coder(codec, type, key_type))
+        make: Callable[..., TransactionBucket | CodedTransactionBucket[Any, Any]] = self._inner.bucket
+        return make(name, codec=codec, type=type, key_type=key_type)._through(self._loop.run_sync)
 
     def publish(
         self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None
@@ -399,28 +376,6 @@ class Transaction:
         return False
 
 
-class TransactionBucket:
-    def __setitem__(self, key: Key, value: bytes) -> None:
-        self.set(key, value)
-
-    def __delitem__(self, key: Key) -> None:
-        if key not in self:
-            raise KeyError(key)
-        self.delete(key)
-
-    def as_dict(self, **forwarded: Any) -> TransactionDict[bytes, bytes]:
-        return TransactionDict(self._inner.as_dict(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_set(self, **forwarded: Any) -> TransactionSet[bytes]:
-        return TransactionSet(self._inner.as_set(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_deque(self, **forwarded: Any) -> TransactionDeque[bytes]:
-        return TransactionDeque(self._inner.as_deque(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-    def as_ranking(self, **forwarded: Any) -> TransactionRanking[bytes]:
-        return TransactionRanking(self._inner.as_ranking(**forwarded)._access.through(self._loop.run_sync), NO_CODEC)
-
-
 class Lock(SameRepr):
     async def acquire(self, *, timeout: Seconds | None) -> bool:
         acquisition = self._inner._new_acquisition(current_task(), timeout)
@@ -449,15 +404,15 @@ class Lock(SameRepr):
         return await exit_lock_block(self._inner, error)
 
 
-class Watch(Stream):
-    async def next(self) -> Batch[bytes]:
+class Watch(Stream, Generic[V, K]):
+    async def next(self) -> Batch[V, K]:
         consumer = inner_watch.ThreadConsumer()
         try:
             batch = await call(self._loop, self._inner._next_for, consumer)
             consumer.received = True
-            return batch
         finally:
             consumer.finish(self._loop.call_soon)
+        return self._inner._coder.decode_batch(batch)
 
 
 class Mirror(Block, SameRepr, Generic[KeyT, V]):
@@ -472,11 +427,6 @@ class Mirror(Block, SameRepr, Generic[KeyT, V]):
 
     def __len__(self) -> int:
         return len(self._inner)
-
-    def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
-        mirror: Mirror[Any, Any] = self
-        mirror._inner._with_coder(coder)
-        return mirror
 
 
 class Subscription(Stream, Generic[V]):
@@ -506,7 +456,7 @@ class Queue(SameRepr, Generic[V]):
 
     async def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:
         await wait_started(self._loop)
-        worker, loop = self._inner._new_worker(**forwarded, is_async=True), pin_to_process(self._loop)
+        worker, loop = self._inner._new_worker(function, **forwarded, is_async=True), pin_to_process(self._loop)
         await work_in_tasks(loop, worker, lambda job: function(Job(job, loop)))
 
     def periodic(self, **forwarded: Any) -> PeriodicJob:

@@ -8,19 +8,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, Unpack, cast
+from typing import Any, Generic, Literal, Self, Unpack, cast
 
 from huton._api import arguments
+from huton._api import coded_bucket as inner_coded_bucket
 from huton._api import mirror as inner_mirror
 from huton._api.arguments import Key, Seconds
-from huton._api.bridge.closable import find_closed_state, launch_early, lazy_client, load_coder, open_closed
+from huton._api.bridge.closable import E, find_closed_state, launch_early, lazy_client, load_coder, open_closed
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.lifetime import NodeContext
 from huton._api.bridge.queue_threads import work_in_threads
 from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
 from huton._api.bridge.threads import call
 from huton._api.bridge.trio_thread import enter_block
-from huton._api.codecs import NO_CODEC, Codec, CodecName
+from huton._api.codecs import Codec, CodecName
 from huton._api.collections.access import BlockingAccess
 from huton._api.open import make_client_config
 from huton._api.subscriptions import Message
@@ -28,7 +29,7 @@ from huton._api.transact import call_blocking
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.declined import DECLINED
 from huton._util.security.keys import hide_keys
-from huton._util.signatures import KeyT
+from huton._util.signatures import MISSING, K, KeyT
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
 from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V, View
@@ -112,22 +113,24 @@ class Node:
             retry_policy.finish(self._loop.call_soon)
 
 
-class Bucket:
-    def get(
-        self, key: Key, default: D | None, *, min_revision: int | None, timeout: Seconds | None
-    ) -> bytes | D | None:
-        closed = self._closed
-        if closed is None or min_revision is not None or (value := closed.try_get(key)) is DECLINED:
+class Bucket(Generic[V, K, E]):
+    def get(self, key: Key, default: D | None, *, min_revision: int | None, timeout: Seconds | None) -> V | D | None:
+        if self._is_coded:
+            key = self._coder.encode_key(key)
+        value: Any
+        if self._closed is None or min_revision is not None or (value := self._get_closed(key)) is DECLINED:
             value = self._inner._try_get(key, min_revision)
         if value is DECLINED:
-            return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
-        if timeout is not None:
+            value = call(self._loop, timeout, self._inner.get, key, min_revision=min_revision)
+        elif timeout is not None:
             arguments.check_timeout(timeout)
-        return default if value is None else value
+        if value is None:
+            return default
+        return self._coder.decode(cast("bytes", key), value) if self._is_coded else value
 
-    def mirror(self, *, timeout: Seconds | None, **forwarded: Any) -> Mirror[bytes, bytes]:
+    def mirror(self, *, timeout: Seconds | None, **forwarded: Any) -> Mirror[K, V]:
         loop = pin_to_process(self._loop)
-        mirror = Mirror(self._inner.mirror(**forwarded), loop)
+        mirror = Mirror(inner_coded_bucket.CodedBucket(self._inner, self._coder).mirror(**forwarded), loop)
         close = partial(loop.call_soon, mirror._inner.close)
         inner_mirror.close_when_collected(mirror, close)
         try:
@@ -137,36 +140,37 @@ class Bucket:
             close()
             raise
 
-    def within(self, transaction: Transaction) -> Bucket:
+    def within(self, transaction: Transaction) -> Self:
         if not isinstance(transaction, Transaction):
             raise arguments.not_a_transaction(transaction)
-        return Bucket(self._inner.within(transaction._inner), transaction._loop)
+        bucket: Bucket = Bucket(self._inner.within(transaction._inner), transaction._loop)
+        return cast("Self", CodedBucket(bucket, self._coder) if self._is_coded else bucket)
 
-    def as_dict(self, **forwarded: Any) -> StoredDict[bytes, bytes]:
-        return StoredDict(BlockingAccess(self._inner.as_dict(**forwarded)._access, partial(call, self._loop)), NO_CODEC)
+    def as_dict(self, key: Key, **forwarded: Any) -> StoredDict[V, K]:
+        access = self._inner.as_dict(self._coder.encode_key(key), **forwarded)._access
+        return StoredDict(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_set(self, **forwarded: Any) -> StoredSet[bytes]:
-        return StoredSet(BlockingAccess(self._inner.as_set(**forwarded)._access, partial(call, self._loop)), NO_CODEC)
+    def as_set(self, key: Key, **forwarded: Any) -> StoredSet[V]:
+        access = self._inner.as_set(self._coder.encode_key(key), **forwarded)._access
+        return StoredSet(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_deque(self, **forwarded: Any) -> StoredDeque[bytes]:
-        return StoredDeque(
-            BlockingAccess(self._inner.as_deque(**forwarded)._access, partial(call, self._loop)), NO_CODEC
-        )
+    def as_deque(self, key: Key, **forwarded: Any) -> StoredDeque[V]:
+        access = self._inner.as_deque(self._coder.encode_key(key), **forwarded)._access
+        return StoredDeque(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_ranking(self, **forwarded: Any) -> StoredRanking[bytes]:
-        return StoredRanking(
-            BlockingAccess(self._inner.as_ranking(**forwarded)._access, partial(call, self._loop)), NO_CODEC
-        )
+    def as_ranking(self, key: Key, **forwarded: Any) -> StoredRanking[V]:
+        access = self._inner.as_ranking(self._coder.encode_key(key), **forwarded)._access
+        return StoredRanking(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
     # Only this module has the operators, because an operator cannot be awaited.
 
-    def __getitem__(self, key: Key) -> bytes:
-        value = self.get(key)
-        if value is None:
+    def __getitem__(self, key: Key) -> V:
+        value: V = self.get(key, MISSING)
+        if value is MISSING:
             raise KeyError(key)
         return value
 
-    def __setitem__(self, key: Key, value: bytes) -> None:
+    def __setitem__(self, key: Key, value: V) -> None:
         self.set(key, value)
 
     def __delitem__(self, key: Key) -> None:
@@ -174,10 +178,15 @@ class Bucket:
             raise KeyError(key)
 
     def __contains__(self, key: Key) -> bool:
+        encoded = self._coder.encode_key(key) if self._is_coded else key
         try:
-            return self.get(key) is not None
+            if (data := self._get_closed(encoded)) is DECLINED:
+                data = self._inner._try_get(encoded, None)
+            if data is DECLINED:
+                data = call(self._loop, None, self._inner.get, encoded)
         except WrongType:
             return True
+        return data is not None
 
     def __len__(self) -> int:
         return self.count()
@@ -186,7 +195,7 @@ class Bucket:
         # Otherwise Python would derive the truth value from ``__len__``, and an empty bucket would be false.
         return True
 
-    def __reversed__(self) -> Iterator[bytes]:
+    def __reversed__(self) -> Iterator[K]:
         return self.keys(reverse=True)
 
 
@@ -230,5 +239,5 @@ class Queue(Generic[V]):
         return iter(partial(self.take, timeout=arguments.check_timeout(timeout)), None)
 
     def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:
-        worker, loop = self._inner._new_worker(**forwarded, is_async=False), pin_to_process(self._loop)
+        worker, loop = self._inner._new_worker(function, **forwarded, is_async=False), pin_to_process(self._loop)
         work_in_threads(loop, worker, lambda job: function(Job(job, loop)))

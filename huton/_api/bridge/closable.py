@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from huton._api.bridge.late_modules import SYNC_MODULES
 from huton._lmdb.mapped.closed import ClosedState, load_closed_state
@@ -16,15 +16,24 @@ from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.declined import DECLINED, Declined
 from huton._util.system.imports import import_late, import_soon
 
+if sys.version_info >= (3, 13):
+    from typing import TypeVar
+else:
+    from typing_extensions import TypeVar
+
 if TYPE_CHECKING:
     from huton._api.bridge.forks import Attachment, NodeLoop
     from huton._api.bridge.lifetime import NodeContext
     from huton._api.codecs import Coder
     from huton._api.node import Node
+    from huton.core.kv.entry import KeyValue
 
 
 C = TypeVar("C", bound="Closable")
 B = TypeVar("B")
+
+E = TypeVar("E", default="KeyValue")
+"""Like ``huton._api.codecs.E``, without importing that module."""
 
 PLAIN_NAME_BYTES_MAX: Final = 64
 """Bucket names and keys of up to this size are valid; see ``huton.core.kv.limits``."""
@@ -173,6 +182,13 @@ def open_closed(facade: type[C], state: ClosedState) -> C:
     return node
 
 
+class InnerCoder:
+    """The attribute ``_coder`` of a bucket without a codec, whose creation must not import the codecs."""
+
+    def __get__(self, instance: Any, owner: type) -> Any:  # Any: the classes declare the types
+        return self if instance is None else vars(instance).setdefault("_coder", instance._inner._coder)
+
+
 class ClosableBucket:
     """The base class of ``huton.sync.Bucket``, which may have been created by ``ClosedNode.bucket``."""
 
@@ -180,8 +196,14 @@ class ClosableBucket:
         _inner, _loop = OnDemand(), OnDemand()
     _closed: ClosedBucket | None = None
 
-    def __getstate__(self: Any) -> dict[str, object]:  # Any: the subclass declares the attributes
-        return {"_inner": self._inner, "_loop": self._loop}
+    # Any: the subclass declares the attributes.
+
+    def _get_closed(self, key: object) -> bytes | Declined | None:
+        closed = self._closed  # Another thread may attach the bucket at any time.
+        return DECLINED if closed is None else closed.try_get(key)
+
+    def __getstate__(self: Any) -> dict[str, object]:
+        return {"_inner": self._inner, "_loop": self._loop, **vars(self)}
 
 
 class Closable:

@@ -22,13 +22,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 from typing import Final
 from weakref import WeakValueDictionary
 
 import attrs
 import trio
 
-from huton._api.iteration import AsyncPageIterator, key_of, page_query, read_page
+from huton._api.codecs import NO_CODEC
+from huton._api.iteration import AsyncPageIterator, page_query, read_page
 from huton._api.locks import Lock, LockAcquisition
 from huton._runtime.backend.fencing import fencing_condition
 from huton._runtime.backend.interface import NodeBackend
@@ -138,8 +140,8 @@ class ResultStore:
     async def invalidate(self, prefix: bytes, key_length: int) -> None:
         """Delete the results whose keys have *prefix* and *key_length*, and keep running computations from storing."""
         batch: list[bytes] = []
-        query = page_query(self.bucket, prefix, start=None, stop=None, reverse=False, keys_only=True)
-        async for found in AsyncPageIterator(partial(read_page, self.backend), query, key_of):
+        query = page_query(self.bucket, NO_CODEC, prefix, start=None, stop=None, reverse=False, keys_only=True)
+        async for found in AsyncPageIterator(partial(read_page, self.backend), query, itemgetter(0)):
             key = found.removesuffix(MARKER_SUFFIX)
             # A marker may be replaced by its result before the batch is written, so always delete both.
             if len(key) == key_length:

@@ -37,6 +37,12 @@ def protected_methods(cls: C) -> C:
     return cls
 
 
+@trio.lowlevel.disable_ki_protection
+def interruptible(function: Callable[..., T], *args: object) -> T:
+    """Call the program's *function* from a protected method that the program has called."""
+    return function(*args)
+
+
 @trio.lowlevel.enable_ki_protection
 async def _run_protected(function: Callable[..., Awaitable[T]], /, *args: object, **kwargs: object) -> T:
     """Await *function*. Unlike trio's decorator, this also protects a compiled function, which has no frame."""
