@@ -16,7 +16,7 @@ from huton._lmdb.env import LmdbEnvironment
 from huton._lmdb.filter import KeyFilter
 from huton._lmdb.permissions import inherit_access
 from huton._lmdb.reads import CheckedTree
-from huton._lmdb.verify import RecordCheck, open_environment_tree
+from huton._lmdb.verify import open_environment_tree
 from huton.core.storage import layout
 from huton.errors import CorruptRecord
 
@@ -25,19 +25,8 @@ CORRUPTION_MARKER_FILE: Final = "damaged"
 SCRUB_BATCH_PAGES: Final = 64
 """The number of pages that one step of the corruption scan checks. A step takes a few milliseconds."""
 
-
-def make_record_check(salt: int) -> RecordCheck:
-    """Return a function that verifies state records with the checksum *salt*."""
-    seed = layout.value_checksum_seed(salt)
-
-    def check(key: bytes, record: bytes) -> None:
-        if key == layout.CHECKPOINT_KEY:
-            layout.decode_checkpoint(salt, record)
-        else:
-            # A key with the wrong prefix is passed whole, so that its checksum fails.
-            layout.decode_value(seed, key[1:] if key[:1] == layout.STATE_PREFIX else key, record)
-
-    return check
+RECORD_OVERHEAD_BYTES: Final = 32
+"""What a record adds to the size of a step besides its key and value: its headers, and its share of unused space."""
 
 
 def check_at_startup(environment: LmdbEnvironment, salt: int) -> None:
@@ -68,28 +57,31 @@ def scrub_until(environment: LmdbEnvironment, salt: int, should_stop: Callable[[
 
 
 def scrub_from(environment: LmdbEnvironment, salt: int, start: bytes, pages: int, keys: KeyFilter) -> bytes | None:
-    """Check *pages* pages of the state from the key *start*, and add their keys to *keys*.
+    """Check about *pages* pages of the state from the key *start*, and add their keys to *keys*.
 
     Return the key to resume from, or None at the end.
     """
-    check_record, found = make_record_check(salt), []
-
-    def check(key: bytes, record: bytes) -> None:
-        check_record(key, record)
-        found.append(key[1:])
-
+    found: list[bytes] = []
+    next_key, remaining_bytes = None, pages * environment.page_bytes
     if not start:
-        keys.begin_scrub(environment.lmdb.stat()["entries"])
+        keys.begin_scrub(environment.records)
     try:
         with open_environment_tree(environment) as tree:
-            for next_key in tree.check_leaves(start, check):
-                if next_key is None or tree.pages_read >= pages:
-                    keys.finish_step(start, next_key, found)
-                    return next_key
+            # A scan verifies each page and record that it passes, but not the checkpoint's record before them.
+            records = CheckedTree(tree.file, layout.value_checksum_seed(salt))
+            if start <= layout.STATE_PREFIX:
+                layout.decode_checkpoint(salt, tree.first_record(layout.CHECKPOINT_KEY))
+            for key, value in records.scan(max(start, layout.STATE_PREFIX), layout.STATE_STOP, reverse=False):
+                found.append(key)
+                remaining_bytes -= len(key) + len(value) + RECORD_OVERHEAD_BYTES
+                if remaining_bytes <= 0:
+                    next_key = layout.STATE_PREFIX + key + b"\0"
+                    break
     except CorruptRecord:
-        mark_damage(environment, start)
+        mark_damage(environment, layout.STATE_PREFIX + found[-1] if found else start)
         raise
-    return None
+    keys.finish_step(start, next_key, found)
+    return next_key
 
 
 def has_damage_mark(environment: LmdbEnvironment) -> bool:

@@ -111,8 +111,6 @@ class LmdbStorage:
         self._states: list[LmdbState] = []
         self._metadata = NodeMetadata(self._environment)
         self._commit_mark = CommitMarkFile(directory.path / LOG_DIRECTORY)
-        # Whether ``check_state`` has run, even if it stopped early.
-        self._is_state_checked = False
         self._corruption = ""
         self._snapshot_count = 0
         self._log_read_lock = threading.Lock()
@@ -237,15 +235,12 @@ class LmdbStorage:
 
     def recover(self) -> RecoveredState:
         self._require_bootstrapped()
-        if not self._is_state_checked:
-            self.check_state(lambda: False)
         log = self._log.scan_after(self._state.summary)
         mark = self._commit_mark.read(self._metadata.salt)
         return make_recovered_state(self._log.bounds.hard_state, log, self._state.checkpoint.index, mark)
 
     def check_state(self, should_stop: Callable[[], bool]) -> None:
         self._require_bootstrapped()
-        self._is_state_checked = True
         scrub_until(self._state.environment, self._metadata.salt, should_stop, self._state.reader.key_filter)
 
     def scrub_pages(self, start: bytes, pages: int) -> bytes | None:

@@ -25,9 +25,6 @@ from huton._lmdb.pages import BRANCH, LEAF, NO_PAGE, Page, PageFile
 from huton._util.system import files
 from huton.errors import CorruptRecord
 
-RecordCheck = Callable[[bytes, bytes], object]
-"""A function that takes a key and its record and raises ``CorruptRecord`` if the record is corrupt."""
-
 ErrorHandler = Callable[[CorruptRecord], object]
 
 
@@ -46,21 +43,25 @@ class TreeVerifier:
 
     Attributes:
         file: the transaction's pages.
-        pages_read: the number of pages read so far.
     """
 
     def __init__(self, file: PageFile) -> None:
         self.file = file
-        self.pages_read = 0
         self._root, self._depth = file.tree.root, file.tree.depth
 
-    def check_leftmost_path(self) -> None:
-        """Check the pages from the root to the first key, without checking records."""
+    def check_leftmost_path(self) -> Page | None:
+        """Check the pages from the root to the first key, without checking records. Return the leaf, if any."""
         pending = self._root_refs()
         while pending and pending[0].depth < self._depth:
             pending = self._children(pending[0])
-        if pending:
-            self._read_leaf(pending[0])
+        return self._read_leaf(pending[0]) if pending else None
+
+    def first_record(self, key: bytes) -> bytes:
+        """Return the tree's first record, which must have *key*. The caller must verify it."""
+        page = self.check_leftmost_path()
+        if page is None or page.key(page.offsets[0]) != key:
+            raise self.file.error(self._root if page is None else page.number, f"the key {key!r} is missing")
+        return page.item(page.offsets[0])[1]
 
     def check_pages(self, start: bytes) -> None:
         """Check the tree's pages that hold keys from *start* onward, but not the records in them.
@@ -83,23 +84,6 @@ class TreeVerifier:
                 return False
             pending.extend(self._children(pending.popleft()))
         return True
-
-    def check_leaves(self, start: bytes, check: RecordCheck) -> Iterator[bytes | None]:
-        """Check the pages with keys from *start* onward, and every record in them.
-
-        This generator pauses after each leaf page and after each value that is stored in overflow pages. It yields the
-        key at which a later check can resume, or None at the end of the tree.
-        """
-        for ref in self._leaf_refs(start):
-            page = self._read_leaf(ref)
-            for offset in page.offsets:
-                if page.key(offset) >= start:
-                    key, record = page.item(offset)
-                    check(key, record)
-                    if overflow_pages := page.overflow_pages(offset):
-                        self.pages_read += len(overflow_pages)
-                        yield key + b"\0"
-            yield ref.high
 
     def readable_records(self, on_error: ErrorHandler) -> Iterator[tuple[bytes, bytes]]:
         """Yield the readable keys and records, and call *on_error* for each corrupt page.
@@ -141,7 +125,6 @@ class TreeVerifier:
 
     def _children(self, ref: _PageRef) -> list[_PageRef]:
         """Verify the branch page at *ref*, and return references to its children."""
-        self.pages_read += 1
         page = Page(self.file, ref.page, BRANCH)
         keys = page.check(ref.low, ref.high)
         return [
@@ -150,7 +133,6 @@ class TreeVerifier:
         ]
 
     def _read_leaf(self, ref: _PageRef) -> Page:
-        self.pages_read += 1
         page = Page(self.file, ref.page, LEAF)
         page.check(ref.low, ref.high)
         return page

@@ -31,6 +31,7 @@ from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.adoption import open_storage
 from huton._runtime.node.local_node import LocalNode
+from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.stopped_member import StoppedMember
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
 from huton._runtime.shared.directory import inspection_socket_location
@@ -95,7 +96,10 @@ async def _run(path: Path, loan: int) -> None:
     config = _make_config(path)
     env = system_env(config, may_block=True)
     with closing(open_storage(config, env, env.random.randbytes(16))) as storage:
-        backend = _Backend(_make_node(config, env, storage))
+        node = _make_node(config, env, storage)
+        await verify_state(env, storage)
+        node.is_state_verified = True
+        backend = _Backend(node)
         async with backend.run([]):
             await _Server(backend, path, loan).run()
 

@@ -12,11 +12,13 @@ import lmdb
 import pytest
 
 from huton._lmdb import reads as lmdb_reads
+from huton._lmdb.filter import KeyFilter
 from huton._lmdb.mapped.tree import MappedTree, Unreadable
 from huton._lmdb.pages import BRANCH, LEAF, NODE, Page
-from huton._lmdb.scrub import check_at_startup, make_record_check
+from huton._lmdb.scrub import check_at_startup, scrub_from
 from huton._lmdb.state import LmdbState, LmdbStateReader
 from huton._lmdb.verify import open_file_tree
+from huton.core.storage import layout
 from huton.errors import CorruptRecord
 from tests.core.storage.dict_state import scan_dict
 from tests.core.storage.harness import snapshot_at
@@ -111,10 +113,43 @@ def test_damage_hides_no_key(state: LmdbState, flips: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("pages", [1, 1000])
+def test_scrub_finds_all_damage_to_records(state: LmdbState, pages: int) -> None:
+    """If a scrub passes, the state is unchanged, wherever its steps end. Otherwise the next start finds the damage."""
+    environment, errors = state.environment, 0
+    for damage in damages(environment.path / "data.mdb", 40):
+        start: bytes | None = b""
+        try:
+            while start is not None:
+                start = scrub_from(environment, SALT, start, pages, KeyFilter())
+        except CorruptRecord:
+            errors += 1
+            with pytest.raises(CorruptRecord):
+                check_at_startup(environment, SALT)
+            (environment.path / "damaged").unlink()
+        else:
+            with open_file_tree(environment.path / "data.mdb") as tree:
+                tree.check_pages(b"")
+            reader = LmdbStateReader(environment, 0)
+            reader.checksum_seed = state.reader.checksum_seed
+            assert dict(reader.scan(b"", None)) == ITEMS, damage
+    assert errors > 80
+
+
+def test_scrub_verifies_the_record_of_the_checkpoint(state: LmdbState) -> None:
+    path, record = state.environment.path / "data.mdb", layout.encode_checkpoint(SALT, state.checkpoint)
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes([record[-1] ^ 1]), file.read().index(record) + len(record) - 1)
+
+    with pytest.raises(CorruptRecord, match="checkpoint"):
+        scrub_from(state.environment, SALT, b"", 1, KeyFilter())
+
+
+@pytest.mark.slow
 def test_salvage_loses_at_most_the_damaged_leaf(state: LmdbState) -> None:
     """It finds the leaves under a damaged branch page, and does not mistake their outdated copies for them."""
     state.write([(key, b"\1" * len(value)) for key, value in ITEMS.items()], snapshot_at(2, 1))
-    path, check = state.environment.path / "data.mdb", make_record_check(SALT)
+    path, seed = state.environment.path / "data.mdb", state.reader.checksum_seed
     with closing(state.pin_records()) as records:
         expected = list(records.scan())
     for damage in damages(path, 10):
@@ -122,7 +157,10 @@ def test_salvage_loses_at_most_the_damaged_leaf(state: LmdbState) -> None:
         with open_file_tree(path) as tree:
             for key, record in tree.readable_records(lambda _: None):
                 with suppress(CorruptRecord):
-                    check(key, record)
+                    if key == layout.CHECKPOINT_KEY:
+                        layout.decode_checkpoint(SALT, record)
+                    else:
+                        layout.decode_value(seed, key.removeprefix(layout.STATE_PREFIX), record)
                     assert (key, record) in expected, damage
                     found[key] = record
         assert list(found) == sorted(found), damage

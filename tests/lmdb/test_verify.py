@@ -14,10 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from huton._lmdb.pages import PageFile
-from huton._lmdb.scrub import make_record_check
 from huton._lmdb.storage import LmdbStorage
-from huton._lmdb.verify import RecordCheck, TreeVerifier
-from huton.core.storage.layout import checksum_salt
+from huton._lmdb.verify import TreeVerifier
 from huton.errors import CorruptRecord
 from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
 
@@ -35,16 +33,13 @@ def open_tree(file: Path) -> TreeVerifier:
     return TreeVerifier(PageFile(file, read))
 
 
-def records_in(tree: TreeVerifier, start: bytes = b"", check: RecordCheck = lambda key, record: None) -> Records:
-    found: Records = []
-
-    def collect(key: bytes, record: bytes) -> None:
-        check(key, record)
-        found.append((key, record))
-
+def records_in(tree: TreeVerifier, start: bytes = b"") -> Records:
     assert tree.check_branches(lambda: False)
     tree.check_leftmost_path()
-    list(tree.check_leaves(start, collect))
+    tree.check_pages(start)
+    errors: list[CorruptRecord] = []
+    found = [item for item in tree.readable_records(errors.append) if item[0] >= start]
+    assert not errors
     return found
 
 
@@ -145,24 +140,26 @@ def test_intact_state_passes_the_check(disk: LmdbDisk) -> None:
 
 @pytest.mark.slow
 def test_flipped_bit_is_reported_or_harmless(disk: LmdbDisk) -> None:
-    """After a bit flip in a reachable page, the verifier either raises or finds every record unchanged."""
+    """After a bit flip in a reachable page, the check either raises or every record is unchanged."""
     file = disk.path / "state.0" / "data.mdb"
     valid = file.read_bytes()
     tree = open_tree(file)
     expected = records_in(tree)
     pages = [tree._root, *(place.page for place in tree._children(tree._root_refs()[0]))]
-    rng, reported = Random(7), 0
+    rng, reported, storage = Random(7), 0, disk.open()
     for _ in range(500):
         damaged = bytearray(valid)
         # Aim half of the flips at the page header and node offsets.
         at = rng.choice(pages[:4]) * 4096 + rng.randrange(rng.choice([200, 4096]))
         damaged[at] ^= 1 << rng.randrange(8)
-        file.write_bytes(damaged)
-        tree = open_tree(file)
+        with file.open("r+b") as stream:
+            stream.write(damaged)
         try:
-            assert records_in(tree, check=make_record_check(checksum_salt(CLUSTER_INFO.cluster_id))) == expected
+            check(storage)
         except CorruptRecord:
             reported += 1
+        else:
+            assert records_in(open_tree(file)) == expected
     assert reported > 150
 
 

@@ -301,8 +301,6 @@ class Storage(Protocol):
     def recover(self) -> RecoveredState:
         """Sync the log and return the data that Raft starts from. That data is durable, so the node may acknowledge it.
 
-        Unless ``check_state`` was called before, this first checks the whole state for corruption.
-
         Raises:
             ValueError: this node is not bootstrapped yet.
             CorruptRecord: a record is corrupt, or records are inconsistent with each other.

@@ -20,10 +20,16 @@ from huton.core.storage.interface import Storage
 log = get_logger("huton.node.recovery.startup")
 
 VERIFY_BUDGET_NS: Final = 300_000_000
-"""The time that startup spends checking the on-disk state for corruption.
+"""The time that a member with peers spends at startup checking the on-disk state, which they can then repair.
 
 That is enough for a few thousand database pages. The B-tree's branch pages are checked first, and
 ``huton._runtime.node.scrub`` checks the remaining pages later.
+"""
+
+VERIFY_ALONE_BYTES_MAX: Final = 2 << 20
+"""The largest state that a node without peers checks at startup, which takes about 15 ms.
+
+A script may be waiting for such a node, and nothing could repair it, so a larger state is left to reads and the scrub.
 """
 
 SILENCE_HEARTBEATS: Final = 2
@@ -57,14 +63,22 @@ LOG_BYTES_KEPT_ALONE: Final = 4 << 20
 """The default of ``log_bytes_kept`` while a cluster has one member, and no continuous backup reads old entries."""
 
 
-async def verify_state(env: Env, storage: Storage) -> None:
-    """Check the key-value state on disk for corruption. Stop after ``VERIFY_BUDGET_NS`` nanoseconds at the latest.
+async def verify_state(env: Env, storage: Storage, *, has_peers: bool = False) -> None:
+    """Check the key-value state on disk for corruption, within ``VERIFY_BUDGET_NS`` or ``VERIFY_ALONE_BYTES_MAX``.
 
     Raises:
         CorruptRecord: the state is corrupt. The rest of the data directory may be intact.
     """
-    until = env.clock.now() + VERIFY_BUDGET_NS
-    await env.offload.run_sync(partial(storage.check_state, lambda: env.clock.now() >= until))
+    if has_peers:
+        until = env.clock.now() + VERIFY_BUDGET_NS
+        await env.offload.run_sync(partial(storage.check_state, lambda: env.clock.now() >= until))
+    elif is_small(storage):
+        await env.offload.run_sync(partial(storage.check_state, lambda: False))
+
+
+def is_small(storage: Storage) -> bool:
+    """Return whether a node without peers checks the state of *storage* at startup."""
+    return storage.free_space().state_used <= VERIFY_ALONE_BYTES_MAX
 
 
 async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage, *, is_copy: bool = False) -> Replica:

@@ -221,11 +221,8 @@ def flip_bits(file: Path, text: bytes, at: int = 0) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["a key", "the bucket's name", "the sessions", "the root page"])
-async def test_readable_part_of_corrupt_state_is_recovered(
-    tmp_path: Path, part: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_readable_part_of_corrupt_state_is_recovered(tmp_path: Path, part: str) -> None:
     """A normal start refuses the corrupt state. Recovery keeps all other keys, and the writes since the checkpoint."""
-    monkeypatch.setattr("huton._runtime.node.recovery.startup.VERIFY_BUDGET_NS", 10**12)
     path = tmp_path / "data"
     file = path / "state.0" / "data.mdb"
     stored = {b"%05d" % number: bytes(300) for number in range(2_000)}

@@ -54,6 +54,37 @@ async def test_startup_detects_corrupt_state(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+async def test_sole_member_leaves_a_large_state_to_reads_and_the_scrub(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The start reads none of it. The scrub's first steps find the damage, and no later start passes it."""
+    config, file = single_node_config(tmp_path, checkpoint_bytes=1 << 20), tmp_path / "state.0" / "data.mdb"
+    async with open_node(config) as node:
+        await node.wait_ready()
+        await node.bucket("b").set_many({b"key-%05d" % number: bytes(1000) for number in range(3000)})
+    async with open_node(config) as node:
+        await until(lambda: b"key-02000" in file.read_bytes(), "a checkpoint")
+    file.write_bytes(file.read_bytes().replace(b"key-02000", b"key-0200!"))
+
+    monkeypatch.setattr("huton._runtime.node.scrub.PAUSE_NS", 10**12)
+    monkeypatch.setattr("huton._runtime.node.scrub.CATCH_UP_DELAY_NS", 10**12)
+    async with open_node(config) as node:
+        await node.wait_ready()
+        assert await node.bucket("b").get(b"key-01000") == bytes(1000)
+        with pytest.raises(CorruptRecord):
+            await node.bucket("b").get(b"key-02000")
+    (file.parent / "damaged").unlink()
+
+    monkeypatch.setattr("huton._runtime.node.scrub.CATCH_UP_DELAY_NS", 0)
+    with trio.fail_after(DEADLINE_S), pytest.raises(CorruptRecord):
+        async with open_node(config):
+            await trio.sleep_forever()
+    with pytest.raises(CorruptRecord):
+        async with open_node(config):
+            pytest.fail("the start has passed the damage")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("whole", [True, False], ids=["a page", "the file"])
 async def test_member_repairs_its_state_from_a_peer(tmp_path: Path, whole: bool) -> None:
     """The member serves nothing until it is repaired. The snapshot may or may not be newer than its log."""
