@@ -41,11 +41,11 @@ from huton.core.kv.work import TOO_MUCH_WORK
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed, UniqueViolation
 
-ENTRY_BYTES_PER_UNIT: Final = 2
-"""Reading a value costs one unit of work for each byte, and writing an entry one for this many bytes of its size.
+NESTED_WORK: Final = 4
+"""Reading a value costs one unit of work for each byte, and this many more for each opening bracket after the first."""
 
-The limit on a command's work thus bounds both its duration and the memory that its entries need.
-"""
+ENTRY_BYTES_PER_UNIT: Final = 2
+"""Writing an entry costs one unit for this many bytes of its size, so the limit on work also bounds their memory."""
 
 STEP_KEYS_MAX: int = 256
 STEP_BYTES_MAX: int = 1 << 17
@@ -85,7 +85,9 @@ class BucketIndexes:
         indexes = self._indexes
         if not self._are_complete and not (indexes := tuple([index for index in indexes if index.covers(key)])):
             return
-        before, after, size = self._read(key, old), self._read(key, new), 0
+        size = written = 0
+        before = None if old is None else self._read(key, old)
+        after = None if new is None else self._read(key, new)
         for index in indexes:
             left = None if old is None or before is None else self._held_entry(index, key, old, before)
             try:
@@ -96,20 +98,24 @@ class BucketIndexes:
             if left is not None and left != entry:
                 self._state.delete(left)
                 self._grow(index, -entry_size(left, key))
-            if entry is not None:
-                size += entry_size(entry, key)
-                if left != entry and self._take(index, entry, key) is not None:
+            if entry is None:
+                continue
+            size += (added := entry_size(entry, key))
+            if left != entry:
+                written += added // ENTRY_BYTES_PER_UNIT
+                if self._take(index, entry, key, added) is not None:
                     self._context.claims = claims = self._context.claims or {}
                     claims[self._name, key] = None
+        self._spend(written)
         if self._account is not None and new is not None and size:
             self._account.check_fits(key, value_size(new) + size)
 
-    def _read(self, key: bytes, record: bytes | None) -> _Members | None:
-        """Return what ``parse_value`` returns or raises, or None if *record* is not that of a string."""
-        if record is None or record_kind(record):
+    def _read(self, key: bytes, record: bytes) -> _Members | None:
+        """Return what ``parse_value`` returns or raises, or None if *record* is that of a collection."""
+        if record_kind(record):
             return None
         value = record_payload(record)
-        self._spend(len(value))
+        self._spend(len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1)))
         try:
             return parse_value(key, value)
         except CommandFailed as error:
@@ -131,10 +137,9 @@ class BucketIndexes:
         may_lack_it = index.definition.is_unique or is_expired(record, self._context.cluster_time)
         return None if may_lack_it and self._state.get(entry) != key else entry
 
-    def _take(self, index: StoredIndex, entry: bytes, key: bytes) -> bytes | None:
-        """Give *entry* to *key*, unless another unexpired key holds it. Return that key."""
-        state, size = self._state, entry_size(entry, key)
-        self._spend(size // ENTRY_BYTES_PER_UNIT)
+    def _take(self, index: StoredIndex, entry: bytes, key: bytes, size: int) -> bytes | None:
+        """Give *entry*, which has this *size*, to *key*, unless another unexpired key holds it. Return that key."""
+        state = self._state
         if index.definition.is_unique and (holder := state.get(entry)) is not None:
             if holder == key:
                 return None
@@ -153,7 +158,8 @@ class BucketIndexes:
 
     def settle(self, key: bytes) -> None:
         """Grant the claims of *key*, as it is now stored, or raise ``UniqueViolation``."""
-        members = self._read(key, self._state.get(self._key_prefix + key))
+        record = self._state.get(self._key_prefix + key)
+        members = None if record is None else self._read(key, record)
         for index in self._indexes:
             if members is not None and index.definition.is_unique and index.covers(key):
                 try:
@@ -164,10 +170,12 @@ class BucketIndexes:
     def _add(self, index: StoredIndex, key: bytes, members: _Members) -> int:
         """Store the entry of *key* and return its size, or raise ``CommandFailed``."""
         entry = _entry(index, key, members)
-        if (holder := self._take(index, entry, key)) is not None:
+        size = entry_size(entry, key)
+        self._spend(size // ENTRY_BYTES_PER_UNIT)
+        if (holder := self._take(index, entry, key, size)) is not None:
             label = index.definition.label
             raise UniqueViolation(f"the keys {key[:100]!r} and {holder[:100]!r} cannot have the same {label}")
-        return entry_size(entry, key)
+        return size
 
     def _refuse(self, index: StoredIndex, error: CommandFailed) -> None:
         """Raise *error* if *index* is complete, and otherwise end its build with it."""
