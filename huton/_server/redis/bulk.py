@@ -15,12 +15,12 @@ from huton._server.redis.calls import decode_call_reply
 from huton._server.redis.connection import CommandRun
 from huton._server.redis.resp import OK, Command, Reply
 from huton._server.redis.session import RedisSession
-from huton._server.redis.write_batching import BATCH_BYTES_MAX, BATCH_KEYS_MAX, has_size_limit
+from huton._server.redis.write_batching import BATCH_BYTES_MAX, BATCH_KEYS_MAX, judges_each_write
 from huton.core.kv.commands import RevisionResult, SetMany, encode_command_unchecked
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
 from huton.core.kv.redis.additions import ADDITIONS
 from huton.core.kv.redis.calls import Call
-from huton.errors import RequestError
+from huton.errors import CommandFailed, RequestError
 
 COMMANDS_MIN: int = 4
 """A shorter run does not repay the setup."""
@@ -57,10 +57,13 @@ async def _set_all(session: RedisSession, commands: list[Command]) -> Sequence[R
         not 0 < min(map(len, keys)) <= max(map(len, keys)) <= V9_KEY_BYTES_MAX
         or max(map(len, values)) > backend.value_bytes_max
         or len(set(keys)) < len(keys)
-        or has_size_limit(session)
+        or judges_each_write(session)
     ):
         return None
-    await submit(backend, SetMany(session.bucket, tuple(zip(keys, values, strict=True))), RevisionResult)
+    try:
+        await submit(backend, SetMany(session.bucket, tuple(zip(keys, values, strict=True))), RevisionResult)
+    except CommandFailed:
+        return None  # The bucket has a new index or size limit, which may refuse only some of the commands.
     return [OK] * len(commands)
 
 

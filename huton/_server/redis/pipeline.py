@@ -171,10 +171,9 @@ async def _execute_writes(
         batches = batches[:1]
         await batches[0].submit(session)
     else:
-        await in_order([partial(_submit_next, session, batches, index) for index in range(len(batches))])
-        batches = [batch for batch in batches if batch.started]
-    if batches[-1].validation_error is not None:
-        # Fail only the command with the invalid key or value.
+        await in_order([partial(batch.submit, session) for batch in batches])
+    if batches[-1].is_refused:
+        # Fail only the command that is the cause.
         singles = [WriteBatch([part]) for part in batches[-1].commands]
         for batch in singles:
             await batch.submit(session)
@@ -189,12 +188,3 @@ async def _submit_call(session: RedisSession, command: Command, replies: list[Re
         replies[index] = decode_call_reply(result)
     except RequestError as error:
         replies[index] = session.server.error_reply(error)
-
-
-async def _submit_next(session: RedisSession, batches: Sequence[WriteBatch], index: int) -> None:
-    """Submit ``batches[index]``, a batch of pipelined writes, unless an earlier batch was rejected as invalid.
-
-    The commands of a rejected batch are retried one by one. To preserve the order, later batches must wait for that.
-    """
-    if index == 0 or (batches[index - 1].started and batches[index - 1].validation_error is None):
-        await batches[index].submit(session)

@@ -10,9 +10,12 @@ from hypothesis import strategies as st
 
 from huton._server.redis import bulk, write_batching
 from huton.core.kv.commands import SetSizeLimit, encode_command
-from huton.core.kv.keyspace import get_entry
+from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.keyspace import get_entry, scan
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import Overloaded, RequestError
+from tests.core.kv.indexes.rows import BY_CODE
+from tests.core.storage.dict_state import DictState
 from tests.server.redis.model import Model, pipelines
 from tests.server.redis.packing import packed
 from tests.server.redis.single_node import SingleNode, Waiting, connect, exchange, run_to_completion
@@ -107,6 +110,35 @@ def test_pipelined_sets_have_the_effect_of_separate_ones(seed: int, size_limit: 
         replies = b"".join(exchange(node, connection, part) for part in parts)
         entries = [get_entry(node.state(), bucket, key, node.cluster_time) for key in keys]
         return replies, [entry and entry.version for entry in entries]
+
+    assert serve([b"".join(sent)]) == serve(sent)
+
+
+class UninformedNode(BulkNode):
+    """A member whose own state lacks everything, such as the indexes."""
+
+    def state(self) -> DictState:
+        return DictState()
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("kind", [BulkNode, UninformedNode])
+def test_only_the_sets_that_an_index_refuses_fail(seed: int, kind: type[SingleNode]) -> None:
+    """Later commands do not overtake the others, whether the runs of SET are short or long."""
+    random, sent = Random(seed), []
+    for length in random.sample([2, 3, 5, 40, 300], 5):
+        keys = [b"%d-%d" % (length, number) for number in range(length)]
+        values = [b'{"code":"%b"}' % key for key in keys]
+        values[random.randrange(1, length)] = random.choice([b"unfit", values[0]])
+        sent += [packed([b"SET", key, value]) for key, value in zip(keys, values, strict=True)]
+        sent += [packed([b"DEL", keys[0]])] * random.randrange(2)
+
+    def serve(pieces: list[bytes]) -> object:
+        node, connection = connect(DATA_VERSION, kind)
+        run_to_completion(node, node.submit(encode_command(CreateIndex(b"0", BY_CODE))))
+        replies = b"".join([exchange(node, connection, piece) for piece in pieces])
+        assert replies.count(b"-ERR ") == 5
+        return replies, [entry.key for entry in scan(node.replica.state, b"0")]
 
     assert serve([b"".join(sent)]) == serve(sent)
 

@@ -210,7 +210,7 @@ async def _commit(
         if len(batch.commands) > 1:
             on_done = partial(_set_batch_replies, replies, parts, batch)
             started.append(start_coroutine(batch.submit(session, backend), on_done))
-        if len(batch.commands) == 1 or batch.validation_error is not None:
+        if len(batch.commands) == 1 or batch.is_refused:
             for number, (action, command) in enumerate(batch.commands, position):
                 replies[number] = None
                 work = _execute_queued(session, action, command)
