@@ -15,6 +15,7 @@ from huton.core.access.policy import FULL_ACCESS, Permissions, rpc_rule
 from huton.core.kv.commands import (
     VALUE_BYTES_MAX,
     Append,
+    BuildStep,
     Command,
     CompareAndSet,
     Overwrite,
@@ -177,7 +178,7 @@ class RpcRequestHandler:
         except (CommandFailed, InvalidRequest, PermissionDenied) as error:
             self._reject(request.id, error)
             return
-        if isinstance(command, Sweep):
+        if isinstance(command, (Sweep, BuildStep)):
             self._reject(request.id, InvalidRequest(f"clients may not submit a {type(command).__name__} command"))
             return
         if self._owner and not self._may_use(request.session):

@@ -21,6 +21,7 @@ from huton.core.kv.conditions import LeaseHeld, LockHeld
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.turns import TURN_PREFIX
 from huton.core.kv.declarations import LogCommand
+from huton.core.kv.indexes.commands import BuildStep
 from huton.core.kv.queries import (
     BucketsQuery,
     ChangesQuery,
@@ -113,6 +114,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     **dict.fromkeys((LimitsQuery, HoldersQuery, SlotHoldersQuery, UnblockedJobsQuery), READ_QUEUE),
     QueuesQuery: READ,  # The result is filtered.
     Sweep: ADMIN,
+    BuildStep: ADMIN,
     SettleReceipts: ADMIN,
     BackupCommand: ADMIN,
     BeginTimeline: ADMIN,

@@ -67,6 +67,7 @@ from huton.core.raft.membership import (
     handle_removal_notice,
     has_caught_up,
     is_change_in_progress,
+    is_quorum_full,
     notify_non_members,
     reject_change,
 )
@@ -358,6 +359,11 @@ class Raft:
     def disk_full(self) -> bool:
         """Whether the disk is full, so that only commands that free space are accepted."""
         return self.state.disk_full
+
+    @property
+    def accepts_only_deletes(self) -> bool:
+        """Leader: whether its own disk is full, or those of too many voters."""
+        return self.state.disk_full or is_quorum_full(self.state)
 
     @property
     def is_reserve_exhausted(self) -> bool:

@@ -130,8 +130,9 @@ class Admission:
         self._claims: dict[RequestId, int] = {}
         self._claimed = 0
         self._refused: dict[RequestId, list[int]] = {}
-        # The entries up to this index have no claim.
-        self._unknown_index = 0
+        # The entries up to this index have no claim of their own, and each counts as this many bytes.
+        self._unknown_index, self._unknown_bytes = 0, UNKNOWN_ENTRY_BYTES
+        self._maintenance_bytes = 0
         # The index that a checkpoint must reach before the held proposals get their second trial, or 0.
         self._save_index = 0
         self._view: PinnedState | None = None
@@ -188,18 +189,30 @@ class Admission:
         growth, overlay = self._growth, self._applied.overlay
         if growth is None or not (bound := growth.bound([command], len(command), 0)):
             return [command] * count
+        if self.trial is not None or self._unknown_index > self._applied.index:
+            return []
         try:
             space = self._free_space()
         except (OSError, StorageError):
             return [command]  # Writing the entry reports the error.
-        room = min(space.state, self._free_memory() // MEMORY_FACTOR, self._quorum_room(space.state_used))
+        # What the other members report includes their reserve, is rounded, and may be a little out of date.
+        others = self._quorum_room(space.state_used) - space.reserve - 2 * REPORTED_BYTES
+        room = min(space.state, self._free_memory() // MEMORY_FACTOR, others)
         pending = 2 * overlay.bytes_total + self._claimed
         fitting = min(room - pending, self._own_room(space, pending).pages) // bound
-        if self._raft.disk_full or room < bound or (fitting <= 0 and not pending):
+        if self._raft.accepts_only_deletes or room < bound or (fitting <= 0 and not pending):
             return [growth.cancel(command)]
         if fitting <= 0:
             self._request_checkpoint()
+            return []
+        self._maintenance_bytes = min(count, fitting) * bound
         return [command] * min(count, fitting)
+
+    def on_maintenance_proposed(self) -> None:
+        """Claim the space for the entry from ``admit_maintenance``, which the Raft core has appended or rejected."""
+        if self._maintenance_bytes:
+            self._unknown_index, self._unknown_bytes = self._raft.log.last_index, self._maintenance_bytes
+            self._maintenance_bytes = 0
 
     def finish(self, id: RequestId, outcomes: list[WriteOutcome]) -> None:
         """Release the claim of the proposal *id*, and insert the outcomes of its refused commands into *outcomes*."""
@@ -241,7 +254,7 @@ class Admission:
 
     def on_unknown_entries(self) -> None:
         """Record that the log's unapplied entries have no claims."""
-        self._unknown_index = self._raft.log.last_index
+        self._unknown_index, self._unknown_bytes = self._raft.log.last_index, UNKNOWN_ENTRY_BYTES
 
     def run_slice(self) -> None:
         """Continue ``trial``, if there is one."""
@@ -304,7 +317,7 @@ class Admission:
             room = min(room, space.state + space.reserve // 4, self._quorum_room(space.state_used))
         room -= 2 * unsaved
         if self._unknown_index > self._applied.index:
-            room -= UNKNOWN_ENTRY_BYTES * (self._unknown_index - self._applied.index)
+            room -= self._unknown_bytes * (self._unknown_index - self._applied.index)
         return bound if not bound or self._claimed + bound <= max(room, ROOM_BYTES_MIN) else -1
 
     # ------------------------------------------------------------------ trials

@@ -506,6 +506,7 @@ class Replica:
         if entry is not None:
             self._step_raft(now, core_events.Propose(((INTERNAL_REQUEST_ID, entry),)))
             self._maintenance.on_proposed()
+            self.admission.on_maintenance_proposed()
 
     def _run_autopilot(self, now: int) -> None:
         request = self.autopilot.tick(now, self._effects)

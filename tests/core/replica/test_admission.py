@@ -10,10 +10,12 @@ import attrs
 import pytest
 
 from huton._util.pacing import Interrupted
-from huton.core.kv.commands import Clear, Command, Set, TransactionCommand, encode_command, frees_space
+from huton.core.kv.commands import Clear, Command, Set, SetMany, TransactionCommand, encode_command, frees_space
 from huton.core.kv.coordination.locks import Renew
 from huton.core.kv.growth import KeyValueGrowth
-from huton.core.kv.keyspace import get_record
+from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.indexes.state import OUT_OF_SPACE, list_indexes
+from huton.core.kv.keyspace import count_keys, get_record
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.scripts.operation import ScriptCall
@@ -22,6 +24,7 @@ from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId
 from huton.core.replica import ApplySlice, CheckpointDeferred, LocalReadReady, Replica, ReplicaConfig, Submit, applier
 from huton.core.storage.interface import FreeSpace
 from huton.errors import StorageFull
+from tests.core.kv.indexes.rows import wide_index
 from tests.core.replica.cluster import MS, Cluster, recovered_state_of
 from tests.core.storage.dict_state import DictState
 
@@ -42,6 +45,10 @@ def setbit(key: str) -> Call:
 def script(count: int) -> ScriptCall:
     text = b"for i = 1, %d do redis.call('SETBIT', 's' .. i, %d, 1) end" % (count, 8 * BITMAP)
     return ScriptCall(b"b", (b"EVAL", text, b"0"), bytes_max=8 * MIB)
+
+
+def size_of(records: dict[bytes, bytes]) -> int:
+    return sum(map(len, records)) + sum(map(len, records.values()))
 
 
 class QuotaCluster(Cluster):
@@ -80,7 +87,7 @@ class QuotaCluster(Cluster):
         return replica
 
     def _free_space(self, name: NodeId) -> FreeSpace:
-        used = sum(map(len, self.stored[name].items.values()))
+        used = size_of(self.stored[name].items)
         free = self.quotas.get(name, 1 << 50) - used
         return FreeSpace(log=1 << 50, state=free, state_used=used, disk=1 << 50, reserve=0, page=4096)
 
@@ -105,7 +112,7 @@ class QuotaCluster(Cluster):
             return
         checkpoint, items = self.checkpoints[name][-1], self.stored[name].items
         saved = {key: value for key, value in (items | dict(checkpoint.changes)).items() if value is not None}
-        is_full = sum(map(len, saved.values())) > self.quotas[name]
+        is_full = size_of(saved) > self.quotas[name]
         self.step(name, DiskSpaceChanged(has_space=not is_full))
         if is_full:
             self.step(name, CheckpointDeferred(checkpoint.snapshot))
@@ -200,6 +207,52 @@ def test_the_memory_of_a_member_without_room_is_bounded(monkeypatch: pytest.Monk
     cluster.quotas[small] = 10 * ROOM
     assert cluster.serves_reads(small)
     assert cluster.has(small, "l")
+
+
+def rows(count: int, first: int = 0) -> SetMany:
+    """Return a write whose entries in a ``wide_index`` need 2 KiB for each key, which is 100 times its own size."""
+    return SetMany(b"rows", tuple([(b"%05d" % number, b"{}") for number in range(first, first + count)]))
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_a_write_needs_room_for_its_index_entries(is_applied: bool) -> None:
+    cluster = QuotaCluster(ROOM, ROOM, ROOM)
+    leader = cluster.order[0]
+    requests = [cluster.write(leader, CreateIndex(b"rows", wide_index(number)))[0] for number in range(8)]
+    if is_applied:
+        cluster.settle()
+    requests += cluster.write(leader, rows(600)) + cluster.write(leader, rows(100))
+    assert cluster.outcomes(requests) == [True] * 8 + [False, True]
+
+
+@pytest.mark.parametrize(("count", "failure"), [(2_500, None), (6_000, OUT_OF_SPACE)])
+@pytest.mark.parametrize("small", [(0,), (1, 2)], ids=["leader", "followers"])
+def test_a_build_stops_before_it_fills_the_store(count: int, failure: str | None, small: tuple[int, ...]) -> None:
+    cluster = QuotaCluster(*[ROOM if number in small else 10 * ROOM for number in range(3)])
+    leader = cluster.order[0]
+    assert cluster.outcomes(cluster.write(leader, rows(count), CreateIndex(b"rows", wide_index(0)))) == [True] * 2
+    while cluster.nodes[leader].is_maintenance_near():
+        cluster.settle()
+        assert cluster.now < 600_000 * MS
+        assert 0 not in small or not cluster.nodes[leader].raft.disk_full
+
+    (index,) = list_indexes(cluster.nodes[leader].state, b"rows")
+    assert (index.failure and index.failure[0]) == failure
+    assert count_keys(cluster.nodes[leader].state, b"rows") == count
+    assert cluster.outcomes(cluster.write(leader, setbit("k"))) == [True]
+
+
+def test_full_followers_end_a_build_so_that_sweeps_go_on() -> None:
+    cluster = QuotaCluster(10 * ROOM, 10 * ROOM, 10 * ROOM)
+    leader, *followers = cluster.order
+    assert cluster.outcomes(cluster.write(leader, rows(6_000), CreateIndex(b"rows", wide_index(0)))) == [True] * 2
+    for _ in range(60):
+        for name in followers:
+            cluster.step(name, DiskSpaceChanged(has_space=False))
+        cluster.tick()
+        cluster.deliver()
+
+    assert list_indexes(cluster.nodes[leader].state, b"rows")[0].failure[0] == OUT_OF_SPACE
 
 
 @attrs.define
