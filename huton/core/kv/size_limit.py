@@ -122,17 +122,16 @@ class SizeAccount:
         """Whether the current write must evict keys. No key is evicted until the bucket is completely measured."""
         return self.size > self._ceiling and self._unmeasured is None
 
-    def check_fits(self, key: bytes, value_bytes: int) -> None:
-        """Check that the bucket can hold *key* with a value of this size.
+    def check_fits(self, key: bytes, value_bytes: int, entries_bytes: int = 0) -> None:
+        """Check that the bucket can hold *key* with a value and with entries of secondary indexes of these sizes.
 
         Raises:
             ValueTooLarge: the key alone would exceed the limit.
         """
-        size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
+        size = len(key) + value_bytes + entries_bytes + KEY_OVERHEAD_BYTES
         if size > self.limit:
-            raise ValueTooLarge(
-                f"the key and its value need {size} bytes, but the bucket's size limit is {self.limit} bytes"
-            )
+            subject = "the key, its value and its index entries" if entries_bytes else "the key and its value"
+            raise ValueTooLarge(f"{subject} need {size} bytes, but the bucket's size limit is {self.limit} bytes")
 
     def add_indexed(self, size: int) -> None:
         """Note that the bucket's secondary indexes add *size* more bytes."""

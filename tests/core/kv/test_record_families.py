@@ -15,6 +15,7 @@ from huton.core.kv.commands import Clear, Set, SetSizeLimit
 from huton.core.kv.coordination.locks import Acquire
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.indexes.commands import CreateIndex
 from huton.core.kv.queues.backup import JobsRecord
 from huton.core.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
 from huton.core.kv.receipts import PopWithReceipt
@@ -29,6 +30,7 @@ from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
 from tests.core.kv.backups import blocks_of, read, restore
 from tests.core.kv.call_harness import BUCKET, CallHarness
+from tests.core.kv.indexes.rows import BY_CODE, BY_PRICE
 from tests.core.storage.dict_state import DictState
 
 SECOND = 10**9
@@ -54,7 +56,11 @@ def records(monkeypatch: pytest.MonkeyPatch) -> Records:
         world.call("SET", "string", "value", "EX", 100, bucket=bucket)
         world.call("SADD", "set", *MEMBERS[:2], bucket=bucket)
         world.apply(SetSizeLimit(bucket, 20_000))
+    monkeypatch.setattr("huton.core.kv.indexes.writer.STEP_KEYS_MAX", 2)
+    world.apply(CreateIndex(b"rows", BY_CODE))
+    world.call("MSET", *[part for n in range(3) for part in (n, f'{{"code":"{n}","price":1}}')], bucket=b"rows")
     for command in (
+        CreateIndex(b"rows", BY_PRICE),  # Its build stays unfinished.
         Clear(b"cleared"),
         PutJobs(b"mail", (b"short", bytes(300)) * 4, JobSettings(tries=1)),
         PutJobs(b"mail", (bytes(300),), delay=SECOND, key=b"unique"),

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
+from huton._util.text import quote_bytes
 from huton.core.kv.indexes.state import (
     BUILDS_KEY,
     LAST_INDEX_KEY,
     all_indexes,
+    covered_end,
     entry_size,
     index_size,
-    indexes_key,
     key_prefix,
     parse_value,
     size_key,
@@ -28,11 +30,14 @@ from huton.core.kv.keyspace import (
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-_PREFIX_BYTES = 9
+_PREFIX_BYTES: Final = 9
 
 
 def repair_indexes(state: StateWriter) -> list[str]:
-    """Discard all entries of a salvaged *state*, and build each index again."""
+    """Discard all entries of a salvaged *state*, and build each index again, as far as it was built.
+
+    An unfinished index must stay so, or it could refuse acknowledged writes when the log is replayed.
+    """
     indexes, last, start = list(all_indexes(state)), state.get(LAST_INDEX_KEY) or b"", b"J"
     prefixes = [index.prefix for _, index in indexes] + [prefix for prefix, _ in scan_cleared_prefixes(state)]
     lost = []
@@ -43,20 +48,15 @@ def repair_indexes(state: StateWriter) -> list[str]:
         last, start = max(last, prefix[1:]), prefix_end(prefix)
     if last := max([last, *[prefix[1:] for prefix in prefixes if prefix[:1] == b"J"]]):
         state.put(LAST_INDEX_KEY, last)
-    for state_key in [BUILDS_KEY, *dict(state.scan(b"L", b"M")), *[indexes_key(bucket) for bucket, _ in indexes]]:
+    for state_key in [BUILDS_KEY, *dict(state.scan(b"L", b"M"))]:
         state.delete(state_key)
     for bucket, index in indexes:
         if index.failure is None:
-            _open(state, bucket).create(index.definition)
-    while builds := unfinished_builds(state):
-        writer = _open(state, builds[0])
-        writer.build()
-        writer.save()
+            writer = BucketIndexes(ApplyContext(0, state.cluster_time), state, bucket, key_prefix(state, bucket), None)
+            if reason := writer.rebuild(index):
+                lost.append(f"an index of the bucket {quote_bytes(bucket)} has failed: {reason}")
+            writer.save()
     return lost
-
-
-def _open(state: StateWriter, bucket: bytes) -> BucketIndexes:
-    return BucketIndexes(ApplyContext(0, state.cluster_time), state, bucket, key_prefix(state, bucket), None)
 
 
 def audit_indexes(reader: StateReader) -> Iterator[str]:
@@ -66,8 +66,7 @@ def audit_indexes(reader: StateReader) -> Iterator[str]:
         if index.is_building and bucket not in unfinished_builds(reader):
             yield f"the build of an index of {bucket!r} is not scheduled"
         prefix, size, label = key_prefix(reader, bucket), 0, f"the index on {index.definition.label} of {bucket!r}"
-        stop = prefix_end(prefix) if index.unbuilt is None else prefix + index.unbuilt
-        for state_key, record in reader.scan(prefix, stop):
+        for state_key, record in reader.scan(prefix, covered_end(index, prefix)):
             key = state_key[len(prefix) :]
             if record_kind(record):
                 continue

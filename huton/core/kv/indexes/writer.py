@@ -24,6 +24,7 @@ from huton.core.kv.indexes.state import (
     TOO_MANY_INDEXES,
     Definition,
     StoredIndex,
+    covered_end,
     decode_indexes,
     encode_record,
     entry_size,
@@ -108,7 +109,7 @@ class BucketIndexes:
                     claims[self._name, key] = None
         self._spend(written)
         if self._account is not None and new is not None and size:
-            self._account.check_fits(key, value_size(new) + size)
+            self._account.check_fits(key, value_size(new), size)
 
     def _read(self, key: bytes, record: bytes) -> _Members | None:
         """Return what ``parse_value`` returns or raises, or None if *record* is that of a collection."""
@@ -159,16 +160,17 @@ class BucketIndexes:
     def settle(self, key: bytes) -> None:
         """Grant the claims of *key*, as it is now stored, or raise ``UniqueViolation``."""
         record = self._state.get(self._key_prefix + key)
-        members = None if record is None else self._read(key, record)
         for index in self._indexes:
-            if members is not None and index.definition.is_unique and index.covers(key):
+            if record is not None and index.definition.is_unique and index.covers(key):
                 try:
-                    self._add(index, key, members)
+                    self._add(index, key, record)
                 except UniqueViolation as error:
                     self._refuse(index, error)
 
-    def _add(self, index: StoredIndex, key: bytes, members: _Members) -> int:
-        """Store the entry of *key* and return its size, or raise ``CommandFailed``."""
+    def _add(self, index: StoredIndex, key: bytes, record: bytes) -> int:
+        """Store the entry of *key*, if it needs one, and return its size, or raise ``CommandFailed``."""
+        if is_expired(record, self._context.cluster_time) or (members := self._read(key, record)) is None:
+            return 0
         entry = _entry(index, key, members)
         size = entry_size(entry, key)
         self._spend(size // ENTRY_BYTES_PER_UNIT)
@@ -181,6 +183,9 @@ class BucketIndexes:
         """Raise *error* if *index* is complete, and otherwise end its build with it."""
         if index.unbuilt is None:
             raise error
+        self._fail(index, error)
+
+    def _fail(self, index: StoredIndex, error: CommandFailed) -> None:
         self._discard(index, replace(index, unbuilt=b"", failure=(error.code, str(error))))
 
     def save(self) -> None:
@@ -228,7 +233,7 @@ class BucketIndexes:
                 raise CommandFailed(OUT_OF_SPACE, f"{reason} {index.definition.label}")
             advanced = self._add_next_keys(index)
         except CommandFailed as error:
-            self._refuse(index, error)
+            self._fail(index, error)
         else:
             self._store([advanced if each is index else each for each in self._indexes])
 
@@ -238,10 +243,21 @@ class BucketIndexes:
             key = state_key[len(prefix) :]
             if count == STEP_KEYS_MAX or size >= STEP_BYTES_MAX:
                 return replace(index, unbuilt=key, scanned=index.scanned + count)
-            count, size = count + 1, size + len(record)
-            if not is_expired(record, self._context.cluster_time) and (members := self._read(key, record)) is not None:
-                size += self._add(index, key, members)
+            count, size = count + 1, size + len(record) + self._add(index, key, record)
         return replace(index, unbuilt=None, scanned=index.scanned + count)
+
+    def rebuild(self, index: StoredIndex) -> str | None:
+        """Give a salvaged *index* new entries for the keys that it covers. If it fails, return the reason."""
+        fresh, prefix = replace(index, prefix=self._next_prefix()), self._key_prefix
+        self._store([fresh if each == index else each for each in self._indexes])
+        try:
+            for state_key, record in self._state.scan(prefix, covered_end(index, prefix)):
+                self._context.index_work = 0
+                self._add(fresh, state_key[len(prefix) :], record)
+        except CommandFailed as error:
+            self._fail(fresh, error)
+            return str(error)
+        return None
 
     def _discard(self, index: StoredIndex, successor: StoredIndex | None) -> None:
         """Replace *index* with *successor*, if there is one, and have ``Sweep`` commands delete its entries."""
