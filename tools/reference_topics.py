@@ -53,6 +53,37 @@ A bucket is a named, sorted map. For guides, see [Data](../../guide/data.md) and
 
 ::: huton Bucket CodedBucket KeyValue Entry Codec BucketUsage Memoizer Memoized AsyncMemoized
 
+## Indexes
+
+For a guide, see [Data](../../guide/data.md#indexes). [Limits](../limits.md#indexes) has the maximum sizes.
+
+::: huton Index IndexInfo
+
+### Indexed fields
+
+The class may be a dataclass, an attrs class, a `msgspec.Struct`, a pydantic model or a `TypedDict`. Name each field as
+your code does. The index reads it where the bucket's codec does: under a `Struct`'s encoded name, and with
+`"plain-json"` under a model's aliases.
+
+| Type of the field | Order |
+|---|---|
+| `str`, pydantic's `EmailStr` and URLs | By code point, and case-sensitive |
+| `int`, `Decimal` | By exact value: `1` equals `"1.00"` |
+| `float` | By the nearest double. msgspec and pydantic store NaN and infinity as `null` |
+| `bool` | `False` first |
+| `datetime` | By instant. A time without a zone is refused |
+| `date`, `UUID`, an enum, a `Literal` | By value |
+| One of these, or `None` | `None` first. It is in no range, and is never a duplicate |
+| Others, such as a list, a nested class or a union of `int` and `float` | `Index` raises `TypeError` |
+
+A missing field has its constant default. If it has none, or only a factory, the write is refused. `UNSET` and the
+absent key of a `TypedDict` count as `None`. An index follows the stored JSON, so it sees what serializers write, and
+not what validators or [patches](#patches) make of that.
+
+A write that does not fit raises `CommandFailed` with the `code` "not-indexable", and a duplicate raises
+`UniqueViolation`. Either undoes the whole call, transaction, `MULTI` or script, and `transact` does not retry. An
+expired key blocks no value. The bucket may also hold collections, which are not indexed, and `clear` keeps its indexes.
+
 ## When a memoized function needs a name
 
 Pass `name=` to `memoize` in these cases:
@@ -344,13 +375,13 @@ All runtimes raise the same errors. Indentation shows inheritance.
 {error_tree}
 
 ::: huton AddressUnavailable AdminRequestRefused BackupUnavailable Closed CommandFailed CompareFailed ConfigError
-Conflict CorruptRecord DirectoryLocked DuplicateMember Fenced FormatTooNew FrameError HutonError InvalidRequest
-LeaseLost
+Conflict CorruptRecord DirectoryLocked DuplicateMember Fenced FormatTooNew FrameError HutonError IndexUnavailable
+InvalidRequest LeaseLost
 LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoRoom NoSpace NotAnInteger NotCertified NotShared
 NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
 RequestError RunsElsewhere
-SafetyViolation SessionExpired StorageError StorageFull ValueTooLarge ViewExpired WrongCluster WrongIdentity
-WrongProcess WrongThread WrongType
+SafetyViolation SessionExpired StorageError StorageFull UniqueViolation ValueTooLarge ViewExpired WrongCluster
+WrongIdentity WrongProcess WrongThread WrongType
 """,
     "testing": """
 # huton.testing

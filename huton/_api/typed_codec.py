@@ -56,8 +56,7 @@ class TypedCodec:
     """
 
     def __init__(self, name: str, value_type: Any) -> None:
-        with _unchanged_classes(value_type):
-            info = msgspec.inspect.type_info(value_type)
+        info = inspect_type(value_type)
         # msgspec accepts any class here, and fails only when it decodes a value.
         if isinstance(info, msgspec.inspect.CustomType) and not is_model(info.cls):
             raise TypeError(
@@ -79,7 +78,7 @@ class TypedCodec:
         ).encode
         is_native = self._is_plain and self._is_json  # pydantic writes aliases if a model is configured to.
         models = list(filter(is_model, Classes(value_type).mentioned())) if is_native else []
-        by_alias = is_native and not any(map(_has_alias_of_other_field, models))
+        self.reads_aliases = by_alias = is_native and not any(map(_has_alias_of_other_field, models))
         self._may_lose_aliases = any(_writes_unread_alias(each, by_alias) for each in models)
         hook = partial(load_model, by_alias=by_alias)
         with _unchanged_classes(value_type):
@@ -322,6 +321,12 @@ def _exact_text(patch: Any) -> bytes:
     return json.dumps(patch, separators=(",", ":"), check_circular=False).encode()
 
 
+def inspect_type(kind: Any) -> msgspec.inspect.Type:
+    """Return msgspec's description of *kind*."""
+    with _unchanged_classes(kind):
+        return msgspec.inspect.type_info(kind)
+
+
 @contextmanager
 def _unchanged_classes(kind: Any) -> Iterator[None]:
     """Remove the attributes that the block adds to the classes in *kind*.
@@ -356,18 +361,19 @@ def _has_alias_of_other_field(model: Any) -> bool:
     return not model.model_config.get("serialize_by_alias") and any(
         alias != name and isinstance(alias, str) and alias in model.model_fields
         for name, field in model.model_fields.items()
-        for alias in _read_aliases(field)
+        for alias in read_aliases(field)
     )
 
 
 def _writes_unread_alias(model: Any, by_alias: bool) -> bool:
     return bool(model.model_config.get("serialize_by_alias")) and any(
-        field.serialization_alias not in (None, name, *(_read_aliases(field) if by_alias else ()))
+        field.serialization_alias not in (None, name, *(read_aliases(field) if by_alias else ()))
         for name, field in model.model_fields.items()
     )
 
 
-def _read_aliases(field: Any) -> list[Any]:
+def read_aliases(field: Any) -> list[Any]:
+    """Return the aliases under which pydantic reads a model's *field*: strings, paths, or only None."""
     return getattr(field.validation_alias, "choices", [field.validation_alias])
 
 

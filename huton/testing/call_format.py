@@ -17,6 +17,7 @@ import attrs
 import msgspec
 
 from huton._api.collections.handle import Handle
+from huton._api.indexes import Index
 from huton._runtime.backend.transactions.tracked_entries import TrackedEntry
 from huton.sim.explain.format_commands import format_binary
 
@@ -126,6 +127,8 @@ def _format(value: object, depth: int) -> str:  # noqa: PLR0911  # one case for 
         return f"[{items}]" if isinstance(value, list) else f"({items})"
     if isinstance(value, _Unpickled):
         return f"{type(value).__name__}({', '.join(_format(part, depth - 1) for part in value.parts)})"
+    if isinstance(value, Index):
+        return repr(value)
     if isinstance(value, map):
         return "iterator"
     if isroutine(value):

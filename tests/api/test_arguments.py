@@ -17,7 +17,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
 from types import MappingProxyType, SimpleNamespace
-from typing import Any
+from typing import Any, TypedDict
 
 import attrs
 import pytest
@@ -137,6 +137,8 @@ VALID_ARGUMENTS: dict[str, object] = {
 }
 """Arguments for the required parameters."""
 
+BY_NAME = huton.Index(TypedDict("Person", {"name": str, "city": str}), "name", "city")
+
 STOPPED = threading.Event()
 STOPPED.set()
 
@@ -241,6 +243,8 @@ def consume(result: Any) -> None:
 def call(node: huton.sync.Node, kind: str, method: str, odd: dict[str, object]) -> None:
     """Call a method with *odd* arguments by parameter name, and with usual ones for the other required parameters."""
     args, kwargs = [], {}
+    if "Bucket" in kind and method in ("drop_index", "find"):
+        odd = {"index": BY_NAME} | odd
     for parameter in parameters_of(kind, method):
         name = parameter.name
         if parameter.kind is parameter.VAR_POSITIONAL:

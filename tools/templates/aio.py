@@ -48,10 +48,12 @@ from huton._api.bucket_view import BucketView
 from huton._api.bypass import refuse_bypass
 from huton._api.codecs import Codec, CodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
+from huton._api.indexes import Index, check_codec, find_query, found_page
 from huton._api.interrupt_cleanup import current_guard
 from huton._api.iteration import AsyncPageIterator, item_of, key_of, page_query, scan_query, value_of
 from huton._api.locks import as_leadership_term
 from huton._api.open import make_client_config
+from huton._api.paging import Page
 from huton._api.publishing import encode_message
 from huton._api.queues import queue as inner_queue
 from huton._api.queues import transaction_queue as inner_transaction_queue
@@ -250,6 +252,14 @@ class Bucket(SameRepr, Generic[V, K, E]):
     async def scan(self, *, min_revision: int | None, **forwarded: Any) -> list[E]:
         query = scan_query(self.name, self._coder, **forwarded)
         return self._coder.decode_entries(await call(self._loop, self._inner._query, query, min_revision))
+
+    async def create_index(self, index: Index[V]) -> None:
+        await call(self._loop, self._inner.create_index, check_codec(index, self._coder))
+
+    async def find(self, index: Index[V], *values: object, min_revision: int | None, **forwarded: Any) -> Page[E]:
+        query = find_query(self.name, self._coder, index, **forwarded)
+        found = await call(self._loop, self._inner._query, query, min_revision)
+        return self._coder.decode_page(found_page(index, found))
 
     def scan_local(self, **forwarded: Any) -> list[E]:
         query = scan_query(self.name, self._coder, **forwarded)

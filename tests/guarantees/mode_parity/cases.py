@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 import pytest
 
@@ -261,6 +261,15 @@ def lock_lost(node):
     node.bucket("b").set("k", b"", holding=lock)
 
 
+BY_NAME = huton.Index(TypedDict("Person", {"name": str}), "name", unique=True)
+
+
+def unique_violation(node: huton.sync.Node) -> None:
+    people = node.bucket("people", codec="json")
+    people.create_index(BY_NAME)
+    people.set_many({"a": {"name": "Ada"}, "b": {"name": "Ada"}})
+
+
 def view_expired(node):
     with node.view() as view:
         wait_until(lambda: sleep_at_least(0.1) or view.bucket("b").get("absent"))
@@ -279,11 +288,13 @@ EXCEPTION_CASES = {
     errors.AdminRequestRefused: Call(lambda node: node.remove_member("main")),
     errors.CompareFailed: Call(lambda node: node.bucket("b").compare_and_set("absent", b"", expected_revision=7)),
     errors.Conflict: Call(conflict),
+    errors.IndexUnavailable: Call(lambda node: node.bucket("b").find(BY_NAME)),
     errors.InvalidRequest: Call(lambda node: node.bucket("b").set("", b"")),
     errors.LockLost: Call(lock_lost),
     errors.LockTaken: Call(lock_taken),
     errors.NotAnInteger: Call(not_an_integer),
     errors.OversizedValue: Call(lambda node: node.bucket("b").set("k", bytes(100_000))),
+    errors.UniqueViolation: Call(unique_violation),
     errors.ViewExpired: Call(view_expired),
     errors.WrongType: Call(wrong_type),
     **dict.fromkeys([errors.NoLeader, errors.OutcomeUnknown, errors.SessionExpired, errors.Overloaded], REPLY),

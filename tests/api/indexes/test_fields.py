@@ -1,0 +1,324 @@
+# ruff: noqa: D101  # the classes are inputs
+"""An index reads each kind of class and field as the bucket's codec does, or ``Index`` says why it cannot."""
+
+import enum
+import pickle
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+from typing_extensions import TypeAliasType
+
+import huton
+from tests.api.indexes.store import new_bucket, write_raw
+from tests.runtime.backend.fake_backend import run_now
+
+T = TypeVar("T")
+CODECS = (None, "plain-json", "exact-json")
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+class Color(enum.Enum):
+    BLUE = "blue"
+    RED = "red"
+
+
+class Level(enum.IntEnum):
+    LOW = 2
+    HIGH = 10
+
+
+ASCENDING = [
+    (str, ["", "Z", "a", "a\0", 'a"\\', "é", "\uffff", "😀"]),
+    (int, [-(10**30), -1, 0, 9, 10, 2**64]),
+    (float, [-1e300, 0.0, 1e-9, 0.1, 2, 1e22]),
+    (Decimal, [Decimal("-1.5"), Decimal("1E-7"), Decimal("1.10"), Decimal("1E+3")]),
+    (bool, [False, True]),
+    (date, [date.min, date(2030, 1, 1), date.max]),
+    (datetime, [NOON.replace(tzinfo=ZoneInfo("Asia/Tokyo")), NOON, NOON + timedelta(microseconds=1)]),
+    (UUID, [UUID(int=1), UUID(int=2**127)]),
+    (Color, list(Color)),
+    (Level, list(Level)),
+    (Literal["a", "b"] | None, [None, "a", "b"]),
+    (Annotated[int, "a note"] | None, [None, -1, 1]),
+    (NewType("UserId", int), [2, 10]),
+]
+
+MAKERS = {
+    "dataclass": lambda kind: make_dataclass("Row", [("x", kind), ("other", int, 0)]),
+    "attrs": lambda kind: attrs.make_class("Row", {"x": attrs.field(type=kind)}),
+    "struct": lambda kind: msgspec.defstruct("Row", [("x", kind)], rename="upper", tag=True),
+    "model": lambda kind: pydantic.create_model("Row", x=(kind, pydantic.Field()), other=(int, 0)),
+    "pydantic dataclass": lambda kind: pydantic.dataclasses.dataclass(make_dataclass("Row", [("x", kind)])),
+    "typed dict": lambda kind: TypedDict("Row", {"x": kind}),
+}
+
+
+def indexed(kind, *fields, codec=None):
+    bucket, index = new_bucket(kind, codec=codec), huton.Index(kind, *fields)
+    run_now(bucket.create_index(index))
+    return bucket, index
+
+
+def found(bucket, index, *values, **options):
+    return [entry.key for entry in run_now(bucket.find(index, *values, **options))]
+
+
+def check_order(cls, values, codec):
+    bucket, index = indexed(cls, "x", codec=codec)
+    keys = list("zyxwvuts"[: len(values)])
+    run_now(bucket.set_many({key: cls(x=value) for key, value in zip(keys, values, strict=True)}))
+
+    assert found(bucket, index) == keys
+    assert [found(bucket, index, value) for value in values] == [[key] for key in keys]
+    assert found(bucket, index, start=values[-1]) == keys[-1:]
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+def test_each_type_is_ordered_in_each_kind_of_class(maker):
+    for number, (kind, values) in enumerate(ASCENDING):
+        check_order(MAKERS[maker](kind), values, None)
+        check_order(MAKERS[maker](kind), values, CODECS[1 + number % 2])
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        (pydantic.AwareDatetime, [NOON, NOON + timedelta(1)]),
+        (pydantic.PositiveInt | None, [None, 2, 10]),
+        (pydantic.HttpUrl, ["http://a.example/", "http://b.example/"]),
+        (TypeAliasType("Name", str), ["a", "b"]),
+    ],
+)
+def test_types_of_pydantic(kind, values):
+    check_order(MAKERS["model"](kind), values, None)
+
+
+class Aliased(pydantic.BaseModel):
+    x: str = pydantic.Field("none", validation_alias=pydantic.AliasChoices("X", "ex"))
+
+
+class WrittenByAlias(pydantic.BaseModel, serialize_by_alias=True, validate_by_name=True):
+    x: str = pydantic.Field("none", alias="X")
+
+
+class Crossed(pydantic.BaseModel):
+    x: str = pydantic.Field("none", alias="X")
+    X: str = pydantic.Field("other", alias="x")
+
+
+class Renamed(msgspec.Struct, omit_defaults=True):
+    x: str = msgspec.field(default="none", name="X")
+
+
+@dataclass
+class Box(Generic[T]):
+    x: str = "none"
+    content: T | None = None
+
+
+@attrs.define
+class WithAttrs:
+    x: str = attrs.field(default="none", alias="ex")
+    _secret: str = ""
+
+
+@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("cls", [Aliased, WrittenByAlias, Crossed, Renamed, Box[int], WithAttrs])
+def test_names_and_defaults_agree_with_the_decoder(cls, codec):
+    bucket, index = indexed(cls, "x", codec=codec)
+    for number, text in enumerate(["{}", '{"x":"a"}', '{"X":"b"}', '{"ex":"c"}', '{"x":"a","X":"b","ex":"c"}']):
+        write_raw(bucket, f"raw {number}", text)
+        run_now(bucket.set(f"written {number}", run_now(bucket.get(f"raw {number}"))))
+
+    entries = run_now(bucket.scan())
+    for value in ("none", "other", "a", "b", "c"):
+        assert found(bucket, index, value) == [entry.key for entry in entries if entry.value.x == value]
+
+
+class Partial(TypedDict):
+    x: NotRequired[int]
+
+
+class Unset(msgspec.Struct):
+    x: int | msgspec.UnsetType = msgspec.UNSET
+
+
+@pytest.mark.parametrize("cls", [Partial, Unset])
+def test_a_field_that_may_be_absent_counts_as_none(cls):
+    bucket, index = indexed(cls, "x")
+    run_now(bucket.set_many({"absent": cls(), "present": cls(x=1)}))
+
+    assert found(bucket, index, None) == ["absent"]
+
+
+@pytest.mark.parametrize("default", [field(default_factory=lambda: "new"), None, "long" * 100])
+def test_a_field_without_a_usable_default_is_required(default):
+    bucket, _ = indexed(make_dataclass("Row", [("x", str, default)]), "x")
+
+    with pytest.raises(huton.CommandFailed, match=r"'key'.*'x'"):
+        write_raw(bucket, "key", "{}")
+
+
+class Hidden(pydantic.BaseModel):
+    x: str = pydantic.Field("", exclude=True)
+    password: pydantic.SecretStr | None = None
+    path: str = pydantic.Field("", validation_alias=pydantic.AliasPath("a", 0))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((Box,), "1 to 8"),
+        ((Box, ["x"]), "names of fields"),
+        ((Box, "x", "x"), "different"),
+        ((Box, "y"), "Box stores no field 'y': expected one of 'x', 'content'"),
+        ((Renamed, "X"), "no field 'X'"),
+        ((WithAttrs, "_secret"), "no field '_secret'"),
+        ((Hidden, "x"), "no field 'x'"),
+        ((Hidden, "password"), "cannot index Hidden.password"),
+        ((make_dataclass("Row", [("x" * 300, str)]), "x" * 300), "cannot index"),
+        *[
+            ((MAKERS["dataclass"](kind), "x"), "cannot index Row.x, which has the type")
+            for kind in (list[str], int | float, Literal[1, "a"], Any, bytes, timedelta, Box, None)
+        ],
+        *[
+            ((cls, "x"), "JSON object")
+            for cls in (
+                dict,
+                "Box",
+                Box(),
+                list[Box],
+                NamedTuple("Row", [("x", int)]),
+                msgspec.defstruct("Row", [("x", int)], array_like=True),
+                pydantic.RootModel[int],
+            )
+        ],
+    ],
+)
+def test_an_impossible_index_is_refused(arguments, message):
+    with pytest.raises(TypeError, match=message):
+        huton.Index(*arguments)
+
+
+def test_an_alias_path_matters_only_to_the_codec_that_reads_it():
+    indexed(Hidden, "path")
+    with pytest.raises(TypeError, match="alias path"):
+        indexed(Hidden, "path", codec="plain-json")
+
+
+@pytest.mark.parametrize(
+    ("kind", "codec"),
+    [
+        (Box, "msgpack"),
+        (Box, "plain-msgpack"),
+        (None, "msgpack"),
+        (None, "pickle"),
+        (None, "text"),
+        (None, (pickle.dumps, pickle.loads)),
+        (Renamed, None),
+        (Partial, None),
+        (list[Box], None),
+    ],
+)
+def test_a_handle_whose_values_cannot_fit_creates_no_index(kind, codec):
+    bucket = new_bucket(kind, codec=codec)
+
+    with pytest.raises(huton.InvalidRequest, match=r"codec|type"):
+        run_now(bucket.create_index(huton.Index(Box, "x")))
+    assert run_now(bucket.indexes()) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "codec"), [(None, None), (None, "json"), (dict[str, Any], None), (WithAttrs, None), (Box | None, None)]
+)
+def test_any_handle_that_may_store_fitting_json_can_use_an_index(kind, codec):
+    bucket, index = new_bucket(kind, codec=codec), huton.Index(Box, "x")
+    run_now(bucket.create_index(index))
+    write_raw(bucket, "key", '{"x":"a"}')
+
+    assert found(bucket, index, "a") == ["key"]
+
+
+@dataclass
+class Event:
+    name: str
+    at: datetime
+    size: float = 0
+
+
+class Text(str):
+    __slots__ = ()
+
+
+class Time(datetime):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("values", "options", "message"),
+    [
+        ((b"a",), {}, "str for 'name'"),
+        ((None,), {}, "str for 'name'"),
+        (("\ud800",), {}, "'name'"),
+        (("a", "2030-01-01T12:00:00Z"), {}, "time zone for 'at'"),
+        (("a", NOON.replace(tzinfo=None)), {}, "time zone for 'at'"),
+        (("a",), {"start": NOON.date()}, "time zone for 'at'"),
+        (("a", NOON, True), {}, "number for 'size'"),
+        (("a", NOON), {"stop": float("nan")}, "number for 'size'"),
+        (("a", NOON, 1, 2), {}, "3 fields"),
+        (("a", NOON, 1), {"start": 1}, "3 fields"),
+        (("a",), {"prefix": "2030"}, "prefix"),
+        ((), {"prefix": b"a"}, "str for 'name'"),
+        ((), {"limit": -1}, "limit"),
+        ((), {"limit": "1"}, "limit"),
+        ((), {"after": b"AAAA"}, "cursor"),
+        ((), {"after": "nonsense"}, "cursor"),
+    ],
+)
+def test_an_invalid_lookup_is_refused(values, options, message):
+    bucket, index = indexed(Event, "name", "at", "size")
+
+    with pytest.raises(huton.InvalidRequest, match=message):
+        found(bucket, index, *values, **options)
+
+
+def test_a_lookup_accepts_equal_values_of_other_types():
+    bucket, index = indexed(Event, "name", "at", "size")
+    run_now(bucket.set("key", Event("blue", NOON, 2.0)))
+
+    assert found(bucket, index, Text("blue"), Time.fromtimestamp(NOON.timestamp(), UTC), Decimal(2)) == ["key"]
+    assert found(bucket, index, Color.BLUE, NOON.astimezone(timezone(timedelta(hours=-3))), Level.LOW) == ["key"]
+
+
+def test_a_cursor_of_another_index_is_refused():
+    bucket, index = indexed(Event, "name")
+    run_now(bucket.create_index(other := huton.Index(Event, "at")))
+    run_now(bucket.set_many(dict.fromkeys("ab", Event("a", NOON))))
+
+    with pytest.raises(huton.InvalidRequest, match="cursor"):
+        found(bucket, index, after=run_now(bucket.find(other, limit=1)).cursor)
+
+
+def test_each_call_refuses_what_is_not_an_index():
+    bucket = new_bucket(Event)
+
+    for call in (bucket.create_index, bucket.drop_index, bucket.find):
+        with pytest.raises(huton.InvalidRequest, match=r"huton\.Index"):
+            run_now(call("name"))
+
+
+def test_an_index_and_its_description_can_be_pickled():
+    bucket, index = indexed(Event, "name", "at")
+    index, (info,) = pickle.loads(pickle.dumps((index, run_now(bucket.indexes()))))
+
+    assert repr(index) == "Index(Event, 'name', 'at')"
+    assert found(bucket, index) == []
+    assert run_now(bucket.drop_index(info))
