@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final, NoReturn
 from zlib import crc32
@@ -42,7 +43,12 @@ milliseconds.
 HEADROOM_BYTES_MIN: Final = 1 << 30
 """The headroom of a small quota. One command can write 512 MiB, which can need twice that in pages."""
 
-_unpack_head: Final = VALUE_HEAD.unpack_from  # a record's version and checksum
+WRITE_BATCH_CHANGES: Final = 512
+"""The number of changes that a checkpoint takes from its source at a time. The source may pause in between."""
+
+# A record's version and checksum. The loops that use these cannot afford a call of ``layout`` for each record.
+_pack_head: Final = VALUE_HEAD.pack
+_unpack_head: Final = VALUE_HEAD.unpack_from
 
 
 def state_headroom(quota: int) -> int:
@@ -114,27 +120,30 @@ class LmdbState:
         seed = self.reader.checksum_seed
         prefix, key = layout.STATE_PREFIX, b""
         key_filter, added = self.reader.key_filter, []
-        scrub_count = key_filter.scrub_count
+        scrub_count, stored = key_filter.scrub_count, stored_changes(self.reader.get_slot, changes)
+        key_filter.make_room(self.environment.records)
         try:
             with self.environment.write() as transaction, self._lack_of_memory_as_no_space():
-                put, delete = transaction.put, transaction.delete
-                for key, value in stored_changes(self.reader.get_slot, changes):
+                # A cursor stays on its page, so ascending keys rarely need a search from the root.
+                put, delete = transaction.cursor().put, transaction.delete
+                while batch := list(islice(stored, WRITE_BATCH_CHANGES)):
+                    for key, value in batch:
+                        if value is None:
+                            delete(prefix + key)
+                        else:
+                            put(prefix + key, _pack_head(VERSION, crc32(value, crc32(key, seed))) + value)
+                    added.append([key for key, value in batch if value is not None])
+                    key_filter.add(added[-1])
                     if self.changed_keys is not None:
-                        self.changed_keys.add(key)
-                    if value is None:
-                        delete(prefix + key)
-                    else:
-                        key_filter.add(key)
-                        added.append(key)
-                        put(prefix + key, layout.encode_value(seed, key, value))
+                        self.changed_keys.update([key for key, _ in batch])
                 put(layout.CHECKPOINT_KEY, layout.encode_checkpoint(self._salt, snapshot))
         except CorruptRecord:
             if not has_damage_mark(self.environment):  # A failed read of a slot has marked the exact place.
                 mark_damage(self.environment, prefix + key)
             raise
         if key_filter.scrub_count != scrub_count:
-            for key in added:
-                key_filter.add(key)
+            for keys in added:
+                key_filter.add(keys)
         self.checkpoint = snapshot
         self.reader.cluster_time = snapshot.stamp
 

@@ -92,6 +92,24 @@ def test_key_filter_has_every_stored_key(disk: LmdbDisk, written: str) -> None:
         storage.state().get(b"00001-new")
 
 
+@pytest.mark.parametrize("is_scrubbing", [False, True])
+def test_key_filter_grows_with_the_state(disk: LmdbDisk, monkeypatch: pytest.MonkeyPatch, is_scrubbing: bool) -> None:
+    """It keeps every key, and still confirms most misses, although no later scrub has sized it."""
+    monkeypatch.setattr("huton._lmdb.filter.FILTER_BYTES_MIN", 2)
+    storage = disk.open()
+    scrub_all(storage)
+    start = storage.scrub_pages(b"", 4) if is_scrubbing else None
+    keys = [b"%d-new" % number for number in range(40_000)]
+    for part in range(10):
+        storage.checkpoint([(key, b"") for key in sorted(keys[part::10])], snapshot_at(4, 1))
+    while start is not None:
+        start = storage.scrub_pages(start, 64)
+
+    key_filter = storage.state().key_filter
+    assert all(key_filter.may_contain(key) for key, _ in storage.state().scan(b"", None))
+    assert sum(key_filter.may_contain(key + b"!") for key in keys) < len(keys) / 4
+
+
 @pytest.mark.parametrize("opens", [True, False])
 @pytest.mark.parametrize(
     ("index", "term", "kept"),

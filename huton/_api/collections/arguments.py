@@ -74,7 +74,8 @@ def score_word(score: float, name: str = "score") -> bytes:
     """
     argument: object = to_builtin(score)
     try:
-        if isinstance(argument, bool) or not isinstance(argument, SupportsFloat):
+        # The check of a protocol is slow, so the usual types come first.
+        if isinstance(argument, bool) or not isinstance(argument, (float, int, SupportsFloat)):
             raise TypeError
         number = float(argument)
     except Exception:
