@@ -1,4 +1,4 @@
-"""HTTP endpoints that list the buckets, report a bucket's usage, and set or remove its size limit."""
+"""HTTP endpoints that list the buckets and indexes, report a bucket's usage, and set or remove its size limit."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from huton._runtime.backend.submit import linearizable_state, submit
 from huton._server.http.messages import HttpProblem, Request, Response, json_response
 from huton._util.text import bytes_to_json_field
 from huton.core.kv.buckets import SetSizeLimit, bucket_usage
+from huton.core.kv.indexes.state import all_indexes
 from huton.core.kv.keyspace import bucket_key, count_keys, prefix_end
 from huton.core.kv.limits import INTEGER_MAX, check_bucket_name, check_size_limit
 from huton.core.kv.results import ChangeResult
 from huton.core.kv.size_limit import account_key, read_account
 from huton.core.statemachine import StateReader
+from huton.errors import RequestError, StorageError
 
 PAGE_BUCKETS: Final = 1_000
-"""The maximum number of buckets in one response."""
+"""The maximum number of buckets or indexes in one response."""
 
 
 async def list_buckets(context: ServerContext, request: Request) -> Response:
@@ -47,6 +49,27 @@ def _stored_names(state: StateReader, start: bytes) -> Iterator[bytes]:
         for key_of in (bucket_key, account_key)
     ]
     return (name for name, _ in groupby(merge(*scans)))
+
+
+def describe_indexes(context: ServerContext, request: Request) -> list[dict[str, object]]:
+    """Describe the first indexes that the client may know, as this node has them. An error's message may quote keys."""
+    try:
+        state, allowed = context.backend.state(), request.permissions.buckets
+        known = ((bucket, index) for bucket, index in all_indexes(state) if allowed is None or bucket in allowed)
+        return [
+            {
+                **bytes_to_json_field("bucket", bucket),
+                "fields": [field.names[0].decode(errors="replace") for field in index.definition.fields],
+                "unique": index.definition.is_unique,
+                "state": "failed" if index.failure else "building" if index.is_building else "ready",
+                "scanned": index.scanned if index.is_building else None,
+                "keys": count_keys(state, bucket),
+                "error": index.failure[0] if index.failure else None,
+            }
+            for bucket, index in islice(known, PAGE_BUCKETS)
+        ]
+    except (RequestError, StorageError):  # The rest of the status says why the state is unavailable.
+        return []
 
 
 async def get_usage(context: ServerContext, request: Request) -> Response:

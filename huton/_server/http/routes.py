@@ -13,7 +13,7 @@ from huton._runtime.backend.restricted import restrict_backend
 from huton._runtime.backend.server_context import ServerContext
 from huton._server.http.backup import get_backup
 from huton._server.http.browse import browse
-from huton._server.http.buckets import delete_size_limit, get_usage, list_buckets, put_size_limit
+from huton._server.http.buckets import delete_size_limit, describe_indexes, get_usage, list_buckets, put_size_limit
 from huton._server.http.bulk import list_keys, put_keys
 from huton._server.http.commands import put_commands
 from huton._server.http.elements import list_elements, put_elements
@@ -215,6 +215,8 @@ async def get_status(context: ServerContext, request: Request) -> Response:
         content["failures_tolerated"] = status.failures_tolerated(reports)
     if full := {*details.full_members, *[name for name, report in reports.items() if report.full]}:
         content["full_members"] = sorted(full)
+    if indexes := describe_indexes(context, request):
+        content["indexes"] = indexes
     return json_response(200, content)
 
 

@@ -11,7 +11,8 @@ import click
 from huton._util.cli_output import exit_with_error
 from huton._util.text import escape_controls
 from huton._util.version import DATA_VERSION, oldest_release
-from huton.cli.client.http_client import NodeClient
+from huton.cli.client.http_client import NodeClient, decode_bytes_field
+from huton.cli.commands.keys import escape_bytes
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import BUCKET_DEFAULT, client_options, word_for_node
@@ -110,6 +111,18 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
     if "autopilot" in node_status:
         click.echo(f"tolerance  {_describe_tolerance(node_status)}")
         _print_autopilot(node_status["autopilot"])
+    _print_indexes(node_status.get("indexes", []))
+
+
+def _print_indexes(indexes: list[dict[str, Any]]) -> None:
+    for number, index in enumerate(indexes):
+        state = index["state"]
+        if state == "building":  # Keys may have been deleted since the build read them.
+            state += f", {min(index['scanned'], index['keys']):,} of {index['keys']:,} keys"
+        elif state == "failed":
+            state += f" ({index['error']}); create_index retries it"
+        name = f"{escape_bytes(decode_bytes_field(index, 'bucket'))} ({', '.join(index['fields'])})"
+        click.echo(escape_controls(f"{'' if number else 'indexes':<10} {name}{', unique' * index['unique']}: {state}"))
 
 
 def _print_rollback(node_status: dict[str, Any]) -> None:

@@ -148,7 +148,7 @@ ROUTE_RULES: Final[Mapping[str, Rule]] = {
     "GET /v1/overview": MONITOR,  # The response is filtered.
     "GET /v1/browse": READ,  # The handler checks the bucket, and filters the list of buckets.
     "GET /v1/buckets": MONITOR,  # The response is filtered.
-    "GET /v1/status": MONITOR,
+    "GET /v1/status": MONITOR,  # The response is filtered.
     "GET /v1/whoami": MONITOR,
     "GET /v1/members": MONITOR,
     "GET /v1/backup": READ_ALL,

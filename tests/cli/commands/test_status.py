@@ -4,18 +4,25 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
+from huton._server.http.buckets import describe_indexes
 from huton.cli import main
 from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.client.http_client import HttpClient
-from huton.cli.commands.status import _print_rollback
+from huton.cli.commands.status import _print_indexes, _print_rollback
 from huton.config import Config
+from huton.core.kv.commands import SetMany
+from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.indexes.fields import NULL
+from huton.core.kv.indexes.state import Definition, Field
 from huton.errors import AdminRequestRefused, HutonError
 from huton.sync import open_node
 from tests.cli.readiness import wait_for_reason
+from tests.core.kv.call_harness import CallHarness
 from tests.support.agents import free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -180,3 +187,16 @@ def test_the_rollback_line_says_what_is_possible_and_why(capsys: pytest.CaptureF
         "           after an upgrade or a restore, data version 11 rises by itself",
         "rollback   you can downgrade to huton 0.6.0 while the cluster has data version 11",
     ]
+
+
+def test_a_build_shows_its_progress_and_no_control_characters(capsys: pytest.CaptureFixture[str]) -> None:
+    harness, definition = CallHarness(), Definition((Field((b"\x1b[2J",), "text", True, NULL),), is_unique=False)
+    for bucket in (b"other", b"\xff\n"):
+        harness.apply(SetMany(bucket, tuple((b"%d" % number, b"{}") for number in range(1_000))))
+        harness.apply(CreateIndex(bucket, definition))
+    context = SimpleNamespace(backend=SimpleNamespace(state=lambda: harness.state))
+    request = SimpleNamespace(permissions=SimpleNamespace(buckets={b"\xff\n"}))
+
+    _print_indexes(describe_indexes(context, request))
+
+    assert capsys.readouterr().out == "indexes    \\xff\\x0a (\\x1b[2J): building, 256 of 1,000 keys\n"
