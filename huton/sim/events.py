@@ -36,6 +36,8 @@ SITUATIONS: Final = {
     "retried_at_other_member": "two members forwarded the same write of a remote client",
     "forwarded_to_old_term": "a forwarded write reached a process that was not last the leader of its term",
     "answer_for_old_process": "a process received an answer to a request of its predecessor",
+    # ---- indexes
+    "index_step": "a member was the first to apply a step of an index's build",
     # ---- restored clusters
     "workloads_inherited": "a restored or recovered cluster served the workloads of the original cluster",
 }

@@ -34,6 +34,8 @@ class LimitOptions:
     sweep_keys: int = _limit("SWEEP_KEYS_MAX", "core.kv.expiry")
     size_limit_step_keys: int = _limit("STEP_KEYS_MAX", "core.kv.size_limit")
     size_limit_step_bytes: int = _limit("STEP_BYTES_MAX", "core.kv.size_limit")
+    index_step_keys: int = _limit("STEP_KEYS_MAX", "core.kv.indexes.writer")
+    index_step_bytes: int = _limit("STEP_BYTES_MAX", "core.kv.indexes.writer")
     eviction_batch_keys: int = _limit("BATCH_KEYS", "core.kv.size_limit")
     batch_evictions: int = _limit("EVICTIONS_MAX", "core.kv.machine")
     batch_commands: int = _limit("BATCH_COMMANDS_MAX", "core.replica.sessions.table")

@@ -54,7 +54,7 @@ ROTATIONS: Final = (
     *_short_runs("core", {
         "apps": 10, "jobs": 6, "leases": 5, "sessions": 8, "collections": 4, "caches": 5, "messages": 5, "floods": 4,
         "limiters": 5, "scripts": 4, "backups": 4, "pops": 3, "long-commands": 7, "all-features": 5, "deployments": 5,
-        "archives": 10,
+        "archives": 10, "indexes": 6,
     }),
     *_short_runs("wire", {"reconnects": 12, "remote-clients": 4, "full-disks": 3, "moments": 3, "failover": 1}),
     # The production node, with its threads and files: 4,000 events per run.

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from huton._runtime.backend.submit import WriteBackend
 from huton._runtime.eventloop.coroutines import CallbackFuture
-from huton.core.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
+from huton.core.kv.commands import VALUE_BYTES_MAX, LockCommand, SetSizeLimit, decode_command
 from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.indexes.commands import CreateIndex, DropIndex
 from huton.core.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
 from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.watchers import Watcher, Watchers
@@ -107,7 +108,7 @@ class ProcessBackend:
         member, checks = self._member, self._world.checks
         data = self.command = command if isinstance(command, bytes) else command()
         result = (await self._request(lambda on_done: member.submit(data, on_done))).result  # type: ignore[union-attr]
-        if isinstance(decode_command(data), LockCommand | Hit):
+        if isinstance(decode_command(data), LockCommand | Hit | SetSizeLimit | CreateIndex | DropIndex):
             pass  # The checks identify a command by its bytes, and these commands are not unique.
         elif isinstance(result, bytes | CommandFailed):
             checks.on_write_acknowledged(member, data)

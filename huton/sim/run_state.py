@@ -8,7 +8,9 @@ from typing import Any, Final, TypeVar
 import attr
 import attrs
 
+from huton.core.kv.commands import ENCODED_SWEEP, encode_command
 from huton.core.kv.entry import KeyValue
+from huton.core.kv.indexes.commands import BuildStep
 from huton.core.kv.keyspace import scan
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term
@@ -20,6 +22,9 @@ T = TypeVar("T")
 
 UNLIMITED_BYTES: Final = 1 << 62
 """A byte limit that is never reached."""
+
+SWEEPS: Final = (ENCODED_SWEEP, encode_command(BuildStep()), encode_command(BuildStep(is_out_of_space=True)))
+"""The commands with which a leader removes expired keys."""
 
 
 @attr.s(auto_attribs=True)

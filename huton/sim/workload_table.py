@@ -17,6 +17,7 @@ from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.autopilot import AutopilotFinishes, AutopilotRules
 from huton.sim.checks.clients import Linearizability, LogOrderCheck
 from huton.sim.checks.consumers import GroupDelivery
+from huton.sim.checks.indexes import IndexLookups
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
 from huton.sim.checks.locks import LockLossDetected, LockSafety
 from huton.sim.checks.membership import QuorumPreserved, RemovalNoticeTimely, ReplicatesOnlyToMembers
@@ -41,6 +42,7 @@ from huton.sim.workloads.cache import CacheClient
 from huton.sim.workloads.consumers import make_consumers
 from huton.sim.workloads.datatypes.check import ValueModelCheck
 from huton.sim.workloads.fleet import Fleet
+from huton.sim.workloads.indexes import IndexClient
 from huton.sim.workloads.jobs import make_job_clients
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.limiters import LimiterClient
@@ -307,6 +309,13 @@ WORKLOADS: Final = (
         guarantee="restores at any index",
         start=lambda world, _: [ArchiveWorkload(world, partial(_compare_archived, world))],
         violations=("archive",),
+    ),
+    Workload(
+        option="workload.indexers",
+        label="index client",
+        guarantee="lookups and unique constraints",
+        start=_numbered(IndexClient),
+        checks=(IndexLookups,),
     ),
 )
 """Clients start in the order of these rows, so a change of the order changes every saved run."""

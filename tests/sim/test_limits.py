@@ -39,6 +39,11 @@ NOT_LOWERED: Final = {
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
+    *("INDEXES_MAX", "FIELDS_MAX", "NAME_BYTES_MAX", "RECORD_BYTES_MAX"),
+    # Only large values reach the first limit, and only very many buckets with indexes the second.
+    *("INDEX_WORK_MAX", "RECENT_BUCKETS_MAX"),
+    # A data version.
+    "REVISED_MAX",
     # Beyond this backlog, writes wait as they do at ``requests_bytes_max``.
     "BACKLOG_BYTES_MAX",
     # The size of the leader's own entries, which no load changes.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.core.kv.commands import ENCODED_SWEEP
 from huton.core.kv.keyspace import count_keys
 from huton.core.kv.results import RESULT_TOO_LONG, TransactionResult, decode_result
 from huton.core.raft.state import RaftState
@@ -14,7 +13,7 @@ from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, RemoteError
 from huton.sim.base_check import Check
 from huton.sim.checks.exemptions import is_result_too_long
-from huton.sim.run_state import ObservedRaftState, RunState
+from huton.sim.run_state import SWEEPS, ObservedRaftState, RunState
 from huton.sim.workloads.app.history import AppHistory, Applied, Failed, Point, Write
 from huton.sim.workloads.app.model import BUCKETS, StoreModel, read_store
 
@@ -47,11 +46,11 @@ class AppModelCheck(Check):
         if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
-        if command != ENCODED_SWEEP and not history.submitted.get(command):
+        if command not in SWEEPS and not history.submitted.get(command):
             return
         point = Point(context.revision, context.cluster_time, context.cluster_time)
         before, store = history.at(point), history.at(point)
-        if command == ENCODED_SWEEP:
+        if command in SWEEPS:
             self._sweep(store, context)
         else:
             write = history.pending.pop(command, None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from huton.core.kv.entry import KeyValue
+from huton.core.kv.indexes.state import Definition, all_indexes
 from huton.core.kv.keyspace import get_record, list_buckets, record_expiry, remaining_ns, scan
 from huton.core.kv.receipts import scan_receipts
 from huton.core.kv.size_limit import limited_buckets
@@ -104,6 +105,9 @@ class DisasterRecovery(Check):
             limits = [[entry[:2] for entry in limited_buckets(MemoryState(each))] for each in (state, records)]
             if limits[0] != limits[1] and not tail:
                 raise self.violation(f"{member.name} had the size limits {limits[0]}, but the new cluster {limits[1]}")
+            indexes = [_usable_indexes(MemoryState(each)) for each in (state, records)]
+            if indexes[0] != indexes[1] and not tail:
+                raise self.violation(f"{member.name} had the indexes {indexes[0]}, but the new cluster {indexes[1]}")
             receipts = [list(scan_receipts(MemoryState(each))) for each in (state, records)]
             if receipts[0] != receipts[1] and not tail:
                 raise self.violation(f"{member.name} had the receipts {receipts[0]}, but the new cluster {receipts[1]}")
@@ -131,6 +135,10 @@ def _may_change(data: bytes, bucket: bytes, key: bytes) -> bool:
         # The other workloads also change keys that their commands do not name, for example by eviction.
         return bool(data)
     return key in data or (bucket == TTL_BUCKET and CLEAR_COMMAND in data)
+
+
+def _usable_indexes(state: MemoryState) -> list[tuple[bytes, Definition, bool]]:
+    return [(bucket, index.definition, index.is_building) for bucket, index in all_indexes(state) if not index.failure]
 
 
 def _contents(state: MemoryState, now: int) -> Contents:

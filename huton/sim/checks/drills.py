@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
 
-DERIVED_PREFIXES: Final = b"denopf"
+DERIVED_PREFIXES: Final = b"denopfJKL"
 """The first bytes of the state records that only index other records. Their loss must lose no data."""
 
 

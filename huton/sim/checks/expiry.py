@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.core.kv.commands import ENCODED_SWEEP
 from huton.core.kv.expiry import next_sweep_time, sweep
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER, Index
@@ -21,7 +20,7 @@ from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency.history import Operation
 from huton.sim.observation.scans import ScanObservation
 from huton.sim.options import MS, SECOND
-from huton.sim.run_state import ObservedRaftState, RunState
+from huton.sim.run_state import SWEEPS, ObservedRaftState, RunState
 from huton.sim.workloads.ttl import TTL_BUCKET
 
 if TYPE_CHECKING:
@@ -156,7 +155,7 @@ def _is_useful_tiny_sweep(world: BaseWorld, member: SimMember, context: ApplyCon
     A lowered limit must explain that: either sweeps are tiny, or collections leave many tiny pages to sweep.
     """
     limits = world.options.limits
-    if not (limits.sweep_keys or limits.tree_page_entries) or command != ENCODED_SWEEP or member.replica is None:
+    if not (limits.sweep_keys or limits.tree_page_entries) or command not in SWEEPS or member.replica is None:
         return False
     before = member.replica.state
     after = Overlay(before)

@@ -19,6 +19,7 @@ from huton.core.kv.commands import (
     Sweep,
     TransactionCommand,
 )
+from huton.core.kv.indexes.commands import BuildStep
 from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.sim.workloads.app.commands import OPERATIONS
 from huton.sim.workloads.app.model import BucketModel, Stored, StoreModel
@@ -103,7 +104,7 @@ class ReferenceCache:
             return
         if not is_measured:
             self._allowed = size
-        elif isinstance(command, Sweep):
+        elif isinstance(command, Sweep | BuildStep):
             self._allowed = min(self._allowed, size)
         if size > max(limit, self._allowed):
             raise BrokenRule(f"let the bucket grow to {size} bytes, above its limit of {limit}")

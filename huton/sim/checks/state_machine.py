@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
-from huton.core.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
+from huton.core.kv.commands import LockCommand, SetSizeLimit
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.declarations import LogCommand, declared
+from huton.core.kv.indexes.commands import CreateIndex, DropIndex
 from huton.core.kv.values.pops import PutBack
 from huton.core.raft.types import Index, RecoveredState, Snapshot
 from huton.core.replica.sessions.table import Session
@@ -16,7 +17,7 @@ from huton.core.statemachine import FIRST_KEY, ApplyContext, StateReader
 from huton.sim.base_check import Check
 from huton.sim.checks.divergence import PLANTED_KEY
 from huton.sim.reference_replay import ReferenceReplay
-from huton.sim.run_state import RunState
+from huton.sim.run_state import SWEEPS, RunState
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.ttl import CLEAR_COMMAND
 
@@ -24,9 +25,16 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-_REPEATABLE: Final[tuple[type[LogCommand], ...]] = (*declared(LockCommand), Hit, PutBack, SetSizeLimit)
+_REPEATABLE: Final[tuple[type[LogCommand], ...]] = (
+    *declared(LockCommand),
+    Hit,
+    PutBack,
+    SetSizeLimit,
+    CreateIndex,
+    DropIndex,
+)
 LOCK_COMMAND_TAGS: Final = tuple(bytes((cast("int", kind.__struct_config__.tag),)) for kind in _REPEATABLE)
-"""The type tags of the commands for locks, semaphores, rate limits, undone pops and size limits.
+"""The type tags of the commands for locks, semaphores, rate limits, undone pops, size limits and indexes.
 
 ``ExactlyOnce`` skips these commands, because a client may submit identical ones repeatedly.
 """
@@ -58,7 +66,7 @@ class ExactlyOnce(Check):
     source = "Raft thesis §6.3"
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
-        if command in (ENCODED_SWEEP, CLEAR_COMMAND) or command[1:2] in LOCK_COMMAND_TAGS:
+        if command in SWEEPS or command == CLEAR_COMMAND or command[1:2] in LOCK_COMMAND_TAGS:
             return
         if command in self.run_state.shared(AppHistory).submitted or command in self.run_state.queue_commands:
             return  # These commands are not unique either. ``AppModelCheck`` and ``JobsCheck`` count them.

@@ -18,6 +18,7 @@ from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.bank import BankClient
+from huton.sim.workloads.indexes import ROWS_BUCKET
 from huton.sim.workloads.remote.redis_guarantees import BUCKET as GUARANTEES
 
 if TYPE_CHECKING:
@@ -87,8 +88,8 @@ class TransactionConditionCheck(Check):
         assert isinstance(decoded, TransactionCommand)
         if not decoded.conditions or isinstance(decoded.conditions[0], LockHeld | LeaseHeld):
             return  # Bank clients always read before they write, and never use locks.
-        if decoded.conditions[0].bucket == GUARANTEES:
-            return  # The Redis guarantees client checks its own transactions.
+        if decoded.conditions[0].bucket in (GUARANTEES, ROWS_BUCKET):
+            return  # These workloads check their own transactions.
         outcome = decode_result(result)
         assert isinstance(outcome, TransactionResult)
         holds = [self._condition_holds(condition, context.cluster_time) for condition in decoded.conditions]

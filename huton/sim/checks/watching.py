@@ -12,7 +12,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from huton._runtime.backend.changes import Batch
-from huton.core.kv.commands import ENCODED_SWEEP
 from huton.core.kv.keyspace import record_revisions, record_value, scan_with_expired
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import RecoveredState, Snapshot
@@ -22,7 +21,7 @@ from huton.sim.base_check import Check
 from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import Options
 from huton.sim.reference_replay import ReferenceReplay
-from huton.sim.run_state import ObservedRaftState, RunState
+from huton.sim.run_state import SWEEPS, ObservedRaftState, RunState
 from huton.sim.workloads.watch import WatchClient
 
 if TYPE_CHECKING:
@@ -101,7 +100,7 @@ class WatchCompleteness(Check):
             context, command = self._commands[self._applied_count]
             self._applied_count += 1
             self._replay.add(context, command)
-            touched = [bucket for bucket in self._content if bucket in command or command == ENCODED_SWEEP]
+            touched = [bucket for bucket in self._content if bucket in command or command in SWEEPS]
             self._record_changes(context.revision, touched)
 
     def _record_changes(self, revision: int, buckets: list[bytes]) -> None:

@@ -50,7 +50,7 @@ A simulated operator grows the cluster to three members, and may shrink it again
 
 INHERITED_WORKLOADS: Final = (
     *("apps", "lockers", "limiters", "cachers", "collection_users", "messengers", "scripters"),
-    *("backup_writers", "watchers"),
+    *("backup_writers", "watchers", "indexers"),
 )
 """The further workloads whose models can start from existing data."""
 

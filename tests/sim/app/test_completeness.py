@@ -35,6 +35,7 @@ OTHER_METHODS: Final = {
     "memoize": "needs trio; it is built on get, set and locks",
     **dict.fromkeys(("as_dict", "as_set", "as_deque", "as_ranking"), "tests/testing/test_collections.py"),
     "set_size_limit": "huton/sim/workloads/cache.py",
+    **dict.fromkeys(("create_index", "drop_index", "indexes", "find"), "huton/sim/workloads/indexes.py"),
     "within": "tests/guarantees/bucket_model",
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
@@ -103,7 +104,7 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
         spy_on(query, "evaluate")
     spy_on(BeginTimeline, "execute")  # Restored instances apply it, so the cluster's log lacks it.
     # The seeds do not depend on the shares of the mix, which change with each new profile.
-    profiles = ("all-features", "apps", "archives", "jobs", "limiters", "pops")
+    profiles = ("all-features", "apps", "archives", "indexes", "jobs", "limiters", "pops")
     assert set(profiles) <= {profile for rotation in ROTATIONS for profile in rotation.profiles}
     for seed, profile in product(range(10), profiles):
         if not unused:

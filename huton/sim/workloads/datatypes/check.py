@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from huton.core.kv.commands import ENCODED_SWEEP, decode_command, decode_result
+from huton.core.kv.commands import decode_command, decode_result
 from huton.core.kv.keyspace import HAS_CLEARED_KEY
 from huton.core.kv.redis.replies import GROUP_EXISTS, NO_GROUP
 from huton.core.raft.state import RaftState
@@ -15,7 +15,7 @@ from huton.core.statemachine import ApplyContext
 from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, RemoteError, ValueTooLarge, WrongType
 from huton.sim.base_check import Check
-from huton.sim.run_state import ObservedRaftState, RunState
+from huton.sim.run_state import SWEEPS, ObservedRaftState, RunState
 from huton.sim.workloads.datatypes.generator import BUCKETS
 from huton.sim.workloads.datatypes.observer import ModelObserver
 from huton.sim.workloads.datatypes.store import Mismatch
@@ -62,7 +62,7 @@ class ValueModelCheck(Check):
         if context.revision <= self._revision:
             return
         revision = self._revision = context.revision
-        if command != ENCODED_SWEEP and not any(bucket in command for bucket in BUCKETS):
+        if command not in SWEEPS and not any(bucket in command for bucket in BUCKETS):
             return
         outcome: object
         try:

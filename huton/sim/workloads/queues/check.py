@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.core.kv.commands import ENCODED_SWEEP, TransactionCommand, decode_command
+from huton.core.kv.commands import TransactionCommand, decode_command
 from huton.core.kv.conditions import LeaseHeld
 from huton.core.kv.expiry import next_sweep_time
 from huton.core.kv.keyspace import scan
@@ -20,7 +20,7 @@ from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
 from huton.sim.base_check import Check, decode_outcome
 from huton.sim.reference_replay import ReferenceReplay
-from huton.sim.run_state import RunState
+from huton.sim.run_state import SWEEPS, RunState
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE, LimitPromises
 from huton.sim.workloads.queues.model import QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues
@@ -74,17 +74,17 @@ class JobsCheck(Check):
             return
         self._last_revision = context.revision
         self._replay.add(context, command)
-        if command != ENCODED_SWEEP and command not in self.run_state.queue_commands:
+        if command not in SWEEPS and command not in self.run_state.queue_commands:
             return
         state, before = self._replay.newest_state(), self._models[-1]
         found, model = stored_queues(state), before.copy()
         is_limited = getattr(decoded := decode_command(command), "name", None) == LIMITED_QUEUE
-        if is_limited or (command == ENCODED_SWEEP and LIMITED_QUEUE in model.queues):
+        if is_limited or (command in SWEEPS and LIMITED_QUEUE in model.queues):
             succeeded = decode_outcome(result) and decoded
             for problem in self._limits.follow(succeeded, state, context.cluster_time, context.version):
                 raise self.violation(f"after {decoded} at time {context.cluster_time}, {problem}")
             _copy_limited_queue(model, found)
-        if command == ENCODED_SWEEP:
+        if command in SWEEPS:
             _follow_sweep(model, found, context.cluster_time, context.version)
             self._follow_deletions(model, found, context)
         else:
