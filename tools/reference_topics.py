@@ -49,6 +49,10 @@ A bucket is a named, sorted map. For guides, see [Data](../../guide/data.md) and
 [Codecs](#codecs) describes how values are stored. A bucket is not a `Mapping`.
 {RUNTIMES}
 
+In the signatures, `V` is the type of the values and `K` that of the keys; both are `bytes` by default. `S` is
+`str | bytes` unless the keys are [integers or tuples](#integers-and-tuples-as-keys). `E` is `Entry[V, K]` in a
+`CodedBucket`, and `KeyValue` otherwise.
+
 {{contents}}
 
 ::: huton Bucket CodedBucket KeyValue Entry Codec BucketUsage Memoizer Memoized AsyncMemoized
@@ -92,6 +96,24 @@ Pass `name=` to `memoize` in these cases:
 - The function captures a connection, a bucket or another object without a stable key. Without a name, it runs uncached
   and issues a `RuntimeWarning`. Put everything that the result depends on into the name, such as a tenant's id.
 - The function captures a large value, which each call would have to read.
+
+## Integers and tuples as keys
+
+`key_type` may be `int`, `UUID`, or a tuple of `str`, `bytes`, `int`, `bool` and `UUID`, such as `tuple[str, int]`. Keys
+then sort as they do in Python, and a key of another type raises `InvalidRequest`.
+
+| Topic | Rule |
+|---|---|
+| Prefixes | Only tuples have them. `("a",)` matches `("a", 1)`, but not `("ab", 1)` |
+| `start`, `stop` | A key, or its first parts |
+| Mirrors | Their keys keep all parts, including those of the prefix |
+| Collections | The fields of `as_dict` are `str` |
+| `memoize` | Refused, because it chooses its own keys |
+| Stored bytes | FoundationDB's tuple format, as `fdb.tuple.pack` writes it; `7` is stored as `(7,)` |
+| Redis, HTTP | They see the stored bytes |
+| Command line | With `--tuple-keys`, keys are JSON arrays, such as `["acme", 7]` |
+
+Changing the `key_type` of a bucket does not convert its keys. Copy them to a new bucket.
 
 ## Codecs
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Final, Literal, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.address import Address
@@ -24,9 +24,11 @@ from huton.core.kv.limits import (
 from huton.errors import InvalidRequest
 
 __all__ = [
+    "Bound",
     "ExpireWhen",
     "Items",
     "Key",
+    "Prefix",
     "Seconds",
     "Ttl",
     "check_address",
@@ -42,10 +44,17 @@ __all__ = [
     "parse_write_ttl",
 ]
 
+K = TypeVar("K")
 V = TypeVar("V")
 
 Key = str | bytes
 """A key or key prefix. A str is encoded as UTF-8."""
+
+Prefix = Key | tuple[object, ...]
+"""The beginning of a key. For a bucket whose keys are tuples, it is a tuple of their first parts."""
+
+Bound = K | Prefix | None
+"""The start or stop of a range: a key of the type ``K``, its beginning, or None if the range is open."""
 
 Items = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]
 """A mapping of keys to values. It is a union because ``Mapping`` is invariant in its key type."""
@@ -101,7 +110,7 @@ def not_a_transaction(argument: object) -> InvalidRequest:
     return InvalidRequest(f"expected a transaction of this bucket's node, got {kind.__module__}.{kind.__name__}")
 
 
-def key_bytes(key: Key) -> bytes:
+def key_bytes(key: object) -> bytes:
     """Return *key* as plain ``bytes`` (never a subclass), without checking its length.
 
     Raises:
@@ -120,7 +129,7 @@ def key_bytes(key: Key) -> bytes:
         raise InvalidRequest(f"the key cannot be encoded as UTF-8: {error}") from None
 
 
-def check_batch(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes) -> tuple[bytes, ...]:
+def check_batch(keys: Sequence[object], convert: Callable[[object], bytes] = key_bytes) -> tuple[bytes, ...]:
     """Validate *keys*, which may be empty, and return them as bytes.
 
     Raises:
@@ -130,7 +139,7 @@ def check_batch(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes
     return check_keys(converted) if converted else ()
 
 
-def keys_bytes(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes) -> list[bytes]:
+def keys_bytes(keys: Sequence[object], convert: Callable[[object], bytes] = key_bytes) -> list[bytes]:
     """Convert each of *keys* with *convert*.
 
     Raises:
@@ -146,7 +155,7 @@ def keys_bytes(keys: Sequence[Key], convert: Callable[[Key], bytes] = key_bytes)
     return checked
 
 
-def item_bytes(items: Items[V], convert: Callable[[Key], bytes] = key_bytes) -> dict[bytes, V]:
+def item_bytes(items: Mapping[Any, V], convert: Callable[[object], bytes] = key_bytes) -> dict[bytes, V]:
     """Return *items* with each key converted by *convert*.
 
     Raises:

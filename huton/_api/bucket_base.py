@@ -5,18 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic, TypeVar
 
-from huton._api.arguments import (
-    Key,
-    Ttl,
-    check_flag,
-    key_bytes,
-    parse_write_ttl,
-)
+from huton._api import ranges
+from huton._api.arguments import Ttl, check_flag, key_bytes, parse_write_ttl
 from huton._api.bypass import current_scope, refuse_bypass
 from huton._api.codecs import NO_CODEC, Coder
 from huton._api.collections.access import AsyncAccess
 from huton._api.collections.target import Target
 from huton._api.iteration import read_page
+from huton._api.paging import Page
 from huton._runtime.backend.changes import check_cluster_id
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import Backend, Cursor
@@ -25,18 +21,10 @@ from huton._runtime.eventloop.interrupts import interruptible, protected_methods
 from huton._util.declined import Declined
 from huton._util.signatures import K
 from huton._util.signatures import ValueT as V
-from huton.core.kv.commands import (
-    OnlyIf,
-    check_key,
-    check_range,
-    check_revision,
-)
+from huton.core.kv.commands import OnlyIf, check_key, check_range, check_revision
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import KEY_BYTES_MAX
-from huton.core.kv.queries import (
-    CountQuery,
-    PageQuery,
-    Query,
-)
+from huton.core.kv.queries import CountQuery, PageQuery, Query, RangeCountQuery, ScanQuery
 from huton.core.kv.queries import Page as KeyPage
 
 D = TypeVar("D")
@@ -59,12 +47,11 @@ class BucketBase(Generic[V, K]):
     async def _read_page(self, query: PageQuery) -> KeyPage:
         return await read_page(self._checked_backend(), query)
 
-    def _new_cursor(self, prefix: Key, since: int, *, previous: bool, cluster_id: str | None) -> Cursor:
-        checked = self._coder.encode_key(prefix)
-        check_range(checked, None, None, None)
+    def _new_cursor(self, prefix: bytes, since: int, *, previous: bool, cluster_id: str | None) -> Cursor:
+        check_range(prefix, None, None, None)
         since, previous = check_revision(since), check_flag("previous", previous)
         cluster_id = check_cluster_id(cluster_id)
-        return self._backend.new_cursor(self._name, checked, since, previous=previous, cluster_id=cluster_id)
+        return self._backend.new_cursor(self._name, prefix, since, previous=previous, cluster_id=cluster_id)
 
     def _access(self, target: Target) -> AsyncAccess:
         return AsyncAccess(target, self._backend)
@@ -78,14 +65,23 @@ class BucketBase(Generic[V, K]):
     async def _query(self, query: Query[R], min_revision: int | None) -> R:
         return await self._checked_backend().query(query, min_revision)
 
-    def _query_local(self, query: Query[R]) -> R:
-        return self._checked_backend().query_local(query)
+    async def _scan(self, query: ScanQuery, min_revision: int | None) -> Page[KeyValue]:
+        return await ranges.scan(self._checked_backend(), query, min_revision)
+
+    def _scan_local(self, query: ScanQuery) -> Page[KeyValue]:
+        return ranges.scan_local(self._checked_backend(), query)
+
+    async def _count(self, query: CountQuery | RangeCountQuery, min_revision: int | None) -> int:
+        return await ranges.count(self._checked_backend(), query, min_revision)
+
+    async def _clear_prefix(self, query: PageQuery, holding: FencingToken | None) -> int:
+        return await ranges.clear(self._checked_backend(), query, holding)
 
     def _convert(self, function: Callable[[D], R], argument: D) -> R:
         """Call a method of the coder. Ctrl-C can interrupt it if it runs the program's codec."""
         return interruptible(function, argument) if self._is_coded else function(argument)
 
-    def _encode_item(self, key: Key, value: V) -> dict[bytes, bytes]:
+    def _encode_item(self, key: object, value: V) -> dict[bytes, bytes]:
         return {self._coder.encode_key(key): self._convert(self._coder.encode, value)}
 
     async def _skip_empty_batch(self) -> int:
@@ -96,7 +92,7 @@ class BucketBase(Generic[V, K]):
         await self._checked_backend().checkpoint()
         return 0
 
-    def _try_get(self, key: Key, min_revision: int | None) -> bytes | Declined | None:
+    def _try_get(self, key: object, min_revision: int | None) -> bytes | Declined | None:
         """Validate the arguments of ``get``, and try to answer it without waiting. Any thread may call this method."""
         if type(key) is not bytes:
             key = key_bytes(key)

@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, Literal, cast, get_args
 import attrs
 import msgspec
 
-from huton._api.arguments import Items, Key, item_bytes, key_bytes
+from huton._api.arguments import item_bytes, key_bytes
 from huton._api.paging import Page
 from huton._api.values.pydantic_models import dump_model
 from huton._runtime.backend.changes import Batch, Change, K
@@ -86,7 +86,16 @@ class Coder(Generic[V, K]):
         """Whether the application has set no codec, so that values must be bytes."""
         return self.codec[0] is _encode_bytes
 
-    def encode_key(self, key: Key) -> bytes:
+    @property
+    def key_type(self) -> Any:  # Any: a class or a type expression
+        """The argument *key_type* of ``Node.bucket``."""
+        return str if self.text_keys else bytes
+
+    def for_elements(self) -> Coder[V, Any]:
+        """Return the coder for the bucket's collections. The fields of a dict are never integers or tuples."""
+        return self
+
+    def encode_key(self, key: object) -> bytes:
         """Return *key* as bytes; see ``key_bytes``."""
         if self.text_keys and type(key) is str:
             try:
@@ -95,12 +104,17 @@ class Coder(Generic[V, K]):
                 pass  # ``key_bytes`` reports the error.
         return key if type(key) is bytes else key_bytes(key)
 
-    def encode_range(
-        self, prefix: Key, start: Key | None, stop: Key | None
-    ) -> tuple[bytes, bytes | None, bytes | None]:
-        """Return the prefix and the bounds of a range as bytes."""
-        encode = self.encode_key
-        return encode(prefix), None if start is None else encode(start), None if stop is None else encode(stop)
+    def encode_prefix(self, prefix: object) -> tuple[bytes, bytes | None]:
+        """Return the bytes that begin the keys with *prefix*, and an upper bound for them, if they need one."""
+        return self.encode_key(prefix), None
+
+    def encode_bound(self, bound: object) -> bytes:
+        """Return the start or stop of a range as bytes."""
+        return self.encode_key(bound)
+
+    def describe_key(self, key: bytes) -> str:
+        """Return the stored *key* for an error message."""
+        return repr(key)
 
     def decode_key(self, key: bytes) -> K:
         """Return the stored *key* in the bucket's key type."""
@@ -167,7 +181,7 @@ class Coder(Generic[V, K]):
             return self
         return attrs.evolve(self, codec=(typed.encode_result, typed.decode_valid))
 
-    def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
+    def encode_items(self, items: Mapping[Any, V]) -> dict[bytes, bytes]:
         """Encode the keys and values of *items*; see ``item_bytes``."""
         return {key: self.encode(value) for key, value in item_bytes(items, self.encode_key).items()}
 
@@ -180,7 +194,8 @@ class Coder(Generic[V, K]):
         try:
             return self.codec[1](data)
         except Exception as error:
-            raise InvalidRequest(f"the codec cannot decode the value of {key!r}: {error}") from self._cause(error)
+            message = f"the codec cannot decode the value of {self.describe_key(key)}: {error}"
+            raise InvalidRequest(message) from self._cause(error)
 
     def _cause(self, error: Exception) -> Exception:
         return error.with_traceback(None) if self.is_builtin else error
@@ -216,13 +231,9 @@ class Coder(Generic[V, K]):
         """Call ``decode_optional_entry`` for each item of *raw*."""
         return list(map(self.decode_optional_entry, raw))
 
-    def decode_entries(self, raw: list[KeyValue]) -> list[Any]:
-        """Decode the values of *raw*. A decoding error is deferred until the caller accesses that value."""
-        return [self._decode_entry_or_defer(entry) for entry in raw]
-
     def decode_page(self, raw: Page[KeyValue]) -> Page[Any]:
-        """Like ``decode_entries``, with the cursor of *raw*."""
-        return Page(self.decode_entries(raw), raw.cursor)
+        """Decode the entries of *raw*. A decoding error is deferred until the caller accesses that key or value."""
+        return Page(map(self._decode_entry_or_defer, raw), raw.cursor)
 
     def _decode_entry_or_defer(self, raw: KeyValue) -> Entry[V, K]:
         try:
@@ -253,7 +264,7 @@ class Coder(Generic[V, K]):
 
 
 class _Unreadable(Generic[V, K]):
-    """An entry or change whose value failed to decode. Accessing that value raises; other attributes work."""
+    """An entry or change whose key or value failed to decode. Accessing that raises; other attributes work."""
 
     __slots__ = ()
     _coder: Coder[V, K]
@@ -416,11 +427,13 @@ def make_coder(codec: object, value_type: object = None, key_type: object = None
     Raises:
         InvalidRequest: an argument is invalid.
     """
-    if key_type is not None and key_type is not str and key_type is not bytes:
-        raise InvalidRequest(f"key_type is {_describe_type(key_type)}: expected the class str or the class bytes")
     codec = to_builtin(codec)
     pair = _find_codec(codec) if value_type is None else _typed_codec(codec, value_type)
-    return Coder(pair, text_keys=key_type is str, is_builtin=pair is not codec)
+    if key_type is None or key_type is str or key_type is bytes:
+        return Coder(pair, text_keys=key_type is str, is_builtin=pair is not codec)
+    from huton._api.tuple_keys import TupleCoder, part_types  # It imports uuid, which is slow.
+
+    return TupleCoder(pair, is_builtin=pair is not codec, declared=key_type, parts=part_types(key_type))
 
 
 def coder_arguments(coder: Coder[Any, Any]) -> dict[str, Any]:
@@ -429,7 +442,7 @@ def coder_arguments(coder: Coder[Any, Any]) -> dict[str, Any]:
     codec, value_type = next((name for name, pair in _NAMED_CODECS.items() if pair == codec), codec), None
     if coder.is_builtin and (typed := getattr(coder.codec[0], "__self__", None)) is not None:
         codec, value_type = typed.arguments[0], UnpickledType(typed.arguments[1])
-    return {"codec": codec, "type": value_type, "key_type": str if coder.text_keys else bytes}
+    return {"codec": codec, "type": value_type, "key_type": coder.key_type}
 
 
 def _find_codec(codec: object) -> Codec[Any]:
@@ -462,11 +475,12 @@ def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class o
     try:
         typed = cached_typed_codec(name or "json", value_type)
     except Exception as error:  # Evaluating the annotations of a class can raise anything.
-        raise InvalidRequest(f"type is {_describe_type(value_type)}: {error}") from None
+        raise InvalidRequest(f"type is {describe_type(value_type)}: {error}") from None
     return typed.encode, typed.decode
 
 
-def _describe_type(value: object) -> str:
+def describe_type(value: object) -> str:
+    """Return a short description of an argument that should be a type."""
     return value.__name__ if isinstance(value, type) else describe_value(value)
 
 
@@ -483,7 +497,7 @@ class _NoCodec(Coder[bytes, bytes]):
     encode_key = staticmethod(key_bytes)
     encode_items = staticmethod(item_bytes)
     decode_optional_entry = decode_optional_entries = staticmethod(_unchanged)
-    decode_entries = decode_page = decode_batch = staticmethod(_unchanged)
+    decode_page = decode_batch = staticmethod(_unchanged)
 
 
 NO_CODEC: Final[Coder[Any, Any]] = _NoCodec(make_coder(None).codec)

@@ -14,13 +14,14 @@ from typing import Any, Final, Generic, TypeVar
 import trio
 from msgspec.structs import replace
 
-from huton._api.arguments import Key, check_flag
+from huton._api.arguments import check_flag
 from huton._api.codecs import Coder
+from huton._api.paging import SCAN_TAG, decode_cursor
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.transactions.transaction_buffer import PageScan
 from huton._util.signatures import K
 from huton.core.kv.entry import KeyValue
-from huton.core.kv.limits import check_limit, check_range
+from huton.core.kv.limits import KEY_BYTES_MAX, check_limit, check_range
 from huton.core.kv.queries import Page, PageQuery, ScanQuery
 from huton.errors import InvalidRequest, WrongType
 
@@ -52,30 +53,41 @@ A remote node also refuses a scan whose result is too large. The next limit is t
 def scan_query(
     bucket: bytes,
     coder: Coder[Any, Any],
-    prefix: Key,
+    prefix: object,
     *,
-    start: Key | None,
-    stop: Key | None,
+    start: object,
+    stop: object,
     limit: int | None,
     reverse: bool,
+    after: str | None = None,
 ) -> ScanQuery:
     """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
 
     Raises:
         InvalidRequest: an argument has the wrong type or is out of range.
     """
-    bounds = *coder.encode_range(prefix, start, stop), check_limit(limit)
-    check_range(*bounds)
-    return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
+    (encoded, high), low = coder.encode_prefix(prefix), None if start is None else coder.encode_bound(start)
+    if stop is not None:
+        high = _lower(high, coder.encode_bound(stop))
+    check_range(encoded, low, high, None)
+    reverse = check_flag("reverse", reverse)
+    if after is not None:  # A cursor can only narrow the range.
+        last = decode_cursor(SCAN_TAG, after, "scan", KEY_BYTES_MAX)
+        low, high = (low, _lower(high, last)) if reverse else (max(low or b"", last + b"\0"), high)
+    return ScanQuery(bucket, encoded, low, high, check_limit(limit), reverse)
+
+
+def _lower(first: bytes | None, second: bytes) -> bytes:
+    return second if first is None else min(first, second)
 
 
 def page_query(
     bucket: bytes,
     coder: Coder[Any, Any],
-    prefix: Key,
+    prefix: object,
     *,
-    start: Key | None,
-    stop: Key | None,
+    start: object,
+    stop: object,
     reverse: bool,
     keys_only: bool,
 ) -> PageQuery:
@@ -131,8 +143,8 @@ def value_of(coder: Coder[T, Any], item: Item) -> T:
     """Return the value of the ``(key, value)`` pair *item*, or raise ``WrongType`` if the key holds a collection."""
     if item[1] is None:
         raise WrongType(
-            f"the key {item[0]!r} holds a collection, not a string: pass a prefix that leaves it out, or use keys() or "
-            "scan()"
+            f"the key {coder.describe_key(item[0])} holds a collection, not a string: pass a prefix that leaves it "
+            "out, or use keys() or scan()"
         )
     return coder.decode(item[0], item[1])
 

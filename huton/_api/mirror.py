@@ -6,7 +6,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 from contextlib import suppress
 from copy import copy
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
+from typing import Any, Final, Generic, Literal, TypeVar, overload
 from weakref import finalize
 
 import trio
@@ -91,10 +91,10 @@ def _size(key: bytes, slot: _Slot | None) -> int:
 class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     """A read-only mapping that a watch keeps current. Returned by ``Bucket.mirror``.
 
-    Its keys are the bucket's keys without the prefix, in byte order. Reads come from memory, never wait, and may be
-    called from any thread. They can be stale: during an outage the mirror keeps its last contents, and ``in_contact``
-    is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
-    modify them.
+    Its keys are the bucket's keys without the prefix, in byte order. Tuples keep all their parts. Reads come from
+    memory, never wait, and may be called from any thread. They can be stale: during an outage the mirror keeps its last
+    contents, and ``in_contact`` is False. The changes of one write or transaction appear together. All readers share
+    the decoded values, so do not modify them.
 
     Reading a value raises ``InvalidRequest`` if the codec cannot decode it, and ``WrongType`` if the key holds a
     collection. The mirror stays open. ``copy``, ``values`` and ``items`` read all values, but ``keys``, ``len``, ``in``
@@ -124,6 +124,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         self._prefix = prefix
         self._backend = backend
         self._coder = coder
+        self._omitted = prefix if coder.key_type in (str, bytes) else b""
         self._pid = real_pid()
         self._contents = _Contents()
         # The contents that a reset has delivered so far. They replace ``_contents`` once they are complete.
@@ -164,13 +165,13 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     # ------------------------------------------------------------------ reads
 
     @overload
-    def get(self, key: Key) -> V | None: ...
+    def get(self, key: KeyT | Key) -> V | None: ...
 
     @overload
-    def get(self, key: Key, default: V | D) -> V | D: ...
+    def get(self, key: KeyT | Key, default: V | D) -> V | D: ...
 
-    def get(self, key: Key, default: V | D | None = None) -> V | D | None:
-        """Return the value of *key*, or *default* if the mirror has no such key. *key* may be str or bytes."""
+    def get(self, key: KeyT | Key, default: V | D | None = None) -> V | D | None:
+        """Return the value of *key*, or *default* if the mirror has no such key."""
         encoded = self._coder.encode_key(key)
         slot = self._slots().get(encoded)
         if slot is None:
@@ -194,14 +195,14 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         """Return the keys and values of a ``copy``, which later changes do not affect."""
         return self.copy().items()
 
-    def __getitem__(self, key: Key) -> V:
+    def __getitem__(self, key: KeyT | Key) -> V:
         value: V = self.get(key, _MISSING)
         if value is _MISSING:
             raise KeyError(key)
         return value
 
     def __contains__(self, key: object) -> bool:
-        return self._slots().get(self._coder.encode_key(cast("Key", key))) is not None
+        return self._slots().get(self._coder.encode_key(key)) is not None
 
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self.keys())
@@ -225,8 +226,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     def _value(self, key: bytes, slot: _Slot) -> V:
         if slot.value is _MISSING:
             if slot.data is None:
-                raise WrongType(f"the key {self._prefix + key!r} holds a collection, which a mirror does not copy")
-            slot.value = self._coder.decode(self._prefix + key, slot.data)
+                name = self._coder.describe_key(self._omitted + key)
+                raise WrongType(f"the key {name} holds a collection, which a mirror does not copy")
+            slot.value = self._coder.decode(self._omitted + key, slot.data)
         value: V = slot.value
         return value
 
@@ -333,7 +335,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
             if self._rollbacks != (rollbacks := self._backend.held_leases.rollbacks):
                 self._rollbacks, self._revision = rollbacks, 0
         contents = self._incoming or self._contents
-        contents.apply(batch, len(self._prefix))
+        contents.apply(batch, len(self._omitted))
         if contents.size > self._max_bytes:
             raise InvalidRequest(
                 f"the keys and values with prefix {self._prefix!r} exceed the mirror's limit of {self._max_bytes:,} "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, TypeVarTuple, overload
 
 import trio
 
@@ -41,6 +41,7 @@ from huton._runtime.backend.submit import submit
 from huton._runtime.backend.ttl import ttl_ns
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
+from huton._util.signatures import TupleK
 from huton.config import Address
 from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.coordination.semaphores import PERMITS_MAX
@@ -124,6 +125,14 @@ class Node:
     def bucket(self, name: str | bytes) -> Bucket: ...
 
     @overload
+    def bucket(self, name: str | bytes, *, key_type: type[TupleK]) -> CodedBucket[bytes, TupleK, Never]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[TupleK]
+    ) -> CodedBucket[V, TupleK, Never]: ...
+
+    @overload
     def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucket[bytes, K]: ...
 
     @overload
@@ -141,12 +150,7 @@ class Node:
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: TypedCodecName = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedBucket[V, K]: ...
 
     def bucket(
@@ -190,6 +194,9 @@ class Node:
                 optionally with the prefix "plain-" or "exact-".
             key_type: ``str`` to get keys back as text. By default they are bytes. Bytes that are not UTF-8 become
                 surrogate escapes, as in ``os.fsdecode``, and you can pass such a key back to the same object.
+                With ``int``, ``UUID``, or a tuple of ``str``, ``bytes``, ``int``, ``bool`` and ``UUID`` such as
+                ``tuple[str, int]``, keys must have that type, and sort by value. They are stored in FoundationDB's
+                tuple format. Reading a stored key of another type raises ``InvalidRequest``.
 
         Raises:
             InvalidRequest: an argument is invalid.

@@ -5,13 +5,16 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from huton._util.public import public
 from huton.core.kv.limits import describe_value, to_builtin
 from huton.errors import InvalidRequest
 
 T = TypeVar("T")
+
+SCAN_TAG: Final = b"key"
+"""Identifies the cursors of ``scan``, whose position is a key."""
 
 
 @public("huton")

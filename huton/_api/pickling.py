@@ -42,6 +42,7 @@ from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.subscriptions import Subscription
 from huton._api.transaction_bucket import TransactionBucket
 from huton._api.transactions import Transaction
+from huton._api.tuple_keys import TupleCoder
 from huton._api.views import View
 from huton._api.watch import Watch
 from huton._runtime.backend.interface import NodeBackend
@@ -316,6 +317,7 @@ _REDUCERS: Final[dict[str, Callable[[Any], _Call]]] = {
 for _class in (Node, Bucket, CodedBucket, Queue, StoredDeque, StoredDict, StoredRanking, StoredSet, Memoizer):
     copyreg.pickle(_class, reduce_handle)
 copyreg.pickle(Coder, _reduce_coder)
+copyreg.pickle(TupleCoder, _reduce_coder)
 copyreg.pickle(UnpickledType, _reduce_type)
 copyreg.pickle(CollectionEntry, _reduce_collection_entry)
 for _kind in REFUSALS:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import TypeVar
+from typing import Any, TypeVar, overload
 
-from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, parse_write_ttl
+from huton._api.arguments import Items, Key, Prefix, Seconds, Ttl, check_batch, parse_write_ttl
 from huton._api.bucket_view import BucketView
 from huton._api.codecs import NO_CODEC, Coder, E
 from huton._api.collections.access import TransactionAccess
@@ -17,22 +17,17 @@ from huton._api.collections.views_and_transactions import (
     TransactionRanking,
     TransactionSet,
 )
+from huton._api.paging import Page
+from huton._api.ranges import as_page, as_scan, clear_query
 from huton._runtime.backend.key_conditions import check_presence
 from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.public import public
-from huton._util.signatures import K
+from huton._util.signatures import MISSING, K, S, TextK, TupleK
 from huton._util.signatures import ValueT as V
-from huton.core.kv.commands import (
-    OnlyIf,
-    check_amount,
-    check_items,
-    check_key,
-    check_only_if,
-    check_revision,
-)
+from huton.core.kv.commands import OnlyIf, check_amount, check_items, check_key, check_only_if, check_revision
 from huton.core.kv.machine import KeyValue
-from huton.core.kv.queries import TtlQuery
+from huton.core.kv.queries import PageQuery, ScanQuery, TtlQuery
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed
 
@@ -40,15 +35,16 @@ R = TypeVar("R")
 
 
 @public("huton")
-class TransactionBucket(BucketView[V, K, E]):
+class TransactionBucket(BucketView[V, K, S, E]):
     """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
 
     Writes take effect when the transaction commits, so they return no revision, and a TTL starts at the commit. Until
     then, a key that the transaction itself has set has revision 0.
 
-    ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
-    client inserts a key there. A transaction can read at most 250,000 keys. A change of only a key's TTL causes a
-    conflict if the transaction has read that TTL, with ``ttl``, ``persist`` or the attribute ``ttl`` of an entry.
+    ``scan`` and ``count`` read a whole range, so the transaction also conflicts if another client inserts a key there.
+    A scan reads nothing beyond its *limit*, so a full page always has a cursor. A transaction can read at most 250,000
+    keys. A change of only a key's TTL causes a conflict if the transaction has read that TTL, with ``ttl``, ``persist``
+    or the attribute ``ttl`` of an entry.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
     nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
@@ -70,7 +66,7 @@ class TransactionBucket(BucketView[V, K, E]):
         self._transaction.check_open()
         return self._transaction
 
-    def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+    def set(self, key: K | S, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set *key* to *value*. *ttl* and *only_if* are as for ``Bucket.set``.
 
         Raises:
@@ -78,11 +74,13 @@ class TransactionBucket(BucketView[V, K, E]):
         """
         self._perform(self._put({self._coder.encode_key(key): self._coder.encode(value)}, ttl, only_if))
 
-    def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+    def set_many(
+        self, items: Items[V] | Mapping[K, V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None
+    ) -> None:
         """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
         self._perform(self._put(self._coder.encode_items(items), ttl, only_if))
 
-    def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
+    def compare_and_set(self, key: K | S, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
 
         Raises:
@@ -91,7 +89,7 @@ class TransactionBucket(BucketView[V, K, E]):
         encoded, data = self._coder.encode_key(key), self._coder.encode(value)
         self._perform(self._compare_and_set(encoded, data, expected_revision, ttl))
 
-    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
+    def compare_and_delete(self, key: K | S, *, expected_revision: int) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
 
         Raises:
@@ -99,23 +97,28 @@ class TransactionBucket(BucketView[V, K, E]):
         """
         self._perform(self._compare_and_delete(self._coder.encode_key(key), expected_revision))
 
-    def delete(self, *keys: Key) -> None:
+    def delete(self, *keys: K | S) -> None:
         """Delete *keys*, without reading them. Missing keys are ignored."""
         self._run(self._delete, check_batch(keys, self._coder.encode_key))
 
-    def __setitem__(self, key: Key, value: V) -> None:
+    def __setitem__(self, key: K | S, value: V) -> None:
         self.set(key, value)
 
-    def __delitem__(self, key: Key) -> None:
+    def __delitem__(self, key: K | S) -> None:
         if key not in self:
             raise KeyError(key)
         self.delete(key)
 
-    def clear(self) -> None:
-        """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
-        self._run(self._clear)
+    def clear(self, prefix: Prefix = MISSING) -> None:
+        """Delete any number of keys without reading them. With *prefix*, read and delete only the keys that have it."""
+        if prefix is MISSING:
+            self._run(self._clear)
+        else:
+            self._perform(self._clear_prefix(clear_query(self._name, self._coder, prefix)))
 
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
+    def increment(
+        self, key: K | S, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None
+    ) -> int:
         """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
 
         Raises:
@@ -124,37 +127,48 @@ class TransactionBucket(BucketView[V, K, E]):
         """
         return self._perform(self._increment(self._coder.encode_key(key), amount, ttl, only_if))
 
-    def expire(self, key: Key, ttl: Seconds) -> bool:
+    def expire(self, key: K | S, ttl: Seconds) -> bool:
         """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
         return self._perform(self._expire(self._coder.encode_key(key), ttl))
 
-    def persist(self, key: Key) -> bool:
+    def persist(self, key: K | S) -> bool:
         """Remove the time to live of *key*, and return whether it had one."""
         return self._perform(self._persist(self._coder.encode_key(key)))
 
-    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
+    @overload
+    def as_dict(
+        self: TransactionBucket[V, TextK, Any, Any], key: Key, *, ttl: Seconds | None = None
+    ) -> TransactionDict[V, TextK]: ...
+
+    @overload
+    def as_dict(
+        self: TransactionBucket[V, TupleK, Any, Any], key: TupleK, *, ttl: Seconds | None = None
+    ) -> TransactionDict[V, str]: ...
+
+    def as_dict(self, key: object, *, ttl: Seconds | None = None) -> TransactionDict[V, Any]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
         return TransactionDict(self._access(key, ttl), self._coder)
 
-    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
+    def as_set(self, key: K | S, *, ttl: Seconds | None = None) -> TransactionSet[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
         return TransactionSet(self._access(key, ttl), self._coder)
 
-    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
+    def as_deque(self, key: K | S, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
         return TransactionDeque(self._access(key, ttl, maxlen), self._coder)
 
-    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
+    def as_ranking(self, key: K | S, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
         return TransactionRanking(self._access(key, ttl), self._coder)
 
-    def _access(self, key: Key, ttl: Seconds | None, maxlen: int | None = None) -> TransactionAccess:
+    def _access(self, key: object, ttl: Seconds | None, maxlen: int | None = None) -> TransactionAccess:
         target = make_target(self._name, self._coder.encode_key(key), ttl, maxlen)
         return TransactionAccess(target, self._transaction, run=self._run)
 
-    def _decode_scan(self, entries: list[KeyValue]) -> list[E]:
-        """Unlike other scans, do not defer decoding errors."""
-        return self._coder.decode_optional_entries(entries)
+    def _scan(self, query: ScanQuery) -> Page[E]:
+        """Unlike other scans, read nothing beyond the limit, and do not defer decoding errors."""
+        page = as_page(query, self._query(query))
+        return Page(self._coder.decode_optional_entries(page), page.cursor)
 
     def _perform(self, steps: Steps[R]) -> R:
         result: R = self._run(self._run_steps, steps)
@@ -201,6 +215,11 @@ class TransactionBucket(BucketView[V, K, E]):
         if entry is None or not 0 < entry.mod_revision == expected:
             raise CompareFailed("the key has a different revision or does not exist")
         self._buffer().delete(self._name, entry.key)
+
+    def _clear_prefix(self, query: PageQuery) -> Steps[int]:
+        entries = yield from self._transaction.evaluate(as_scan(query))
+        self._delete([entry.key for entry in entries])
+        return len(entries)
 
     def _increment(self, key: bytes, amount: int, ttl: Seconds | None, only_if: OnlyIf | None) -> Steps[int]:
         checked, amount = check_key(key), check_amount(amount)

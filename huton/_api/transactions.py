@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from huton._api.arguments import Seconds
 from huton._api.bucket import Bucket
@@ -23,6 +23,7 @@ from huton._runtime.backend.interface import TransactionBackend
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
+from huton._util.signatures import TupleK
 from huton.core.kv.commands import (
     check_bucket_name,
 )
@@ -82,6 +83,14 @@ class Transaction:
     def bucket(self, name: str | bytes) -> TransactionBucket: ...
 
     @overload
+    def bucket(self, name: str | bytes, *, key_type: type[TupleK]) -> CodedTransactionBucket[bytes, TupleK, Never]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[TupleK]
+    ) -> CodedTransactionBucket[V, TupleK, Never]: ...
+
+    @overload
     def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedTransactionBucket[bytes, K]: ...
 
     @overload
@@ -101,12 +110,7 @@ class Transaction:
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: TypedCodecName = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedTransactionBucket[V, K]: ...
 
     def bucket(
@@ -122,7 +126,7 @@ class Transaction:
             return TransactionBucket(self._buffer, check_bucket_name(name))
         return CodedTransactionBucket(self._buffer, check_bucket_name(name), make_coder(codec, type, key_type))
 
-    def _join(self, backend: object, name: bytes, coder: Coder[Any, Any]) -> Bucket[Any, Any, Any]:
+    def _join(self, backend: object, name: bytes, coder: Coder[Any, Any]) -> Bucket[Any, Any, Any, Any]:
         """Implement ``within`` for the bucket *name* on *backend*."""
         return self._as_awaited().join(backend, name, coder)
 

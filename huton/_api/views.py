@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Never, NoReturn, Protocol, TypeVar, overload
 from weakref import finalize
 
 from huton._api.arguments import check_error
@@ -20,6 +20,7 @@ from huton._runtime.backend.interface import Snapshot
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
+from huton._util.signatures import TupleK
 from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.queries import BucketsQuery
 from huton.core.statemachine import StateReader
@@ -66,6 +67,14 @@ class View:
     def bucket(self, name: str | bytes) -> BucketView: ...
 
     @overload
+    def bucket(self, name: str | bytes, *, key_type: type[TupleK]) -> CodedBucketView[bytes, TupleK, Never]: ...
+
+    @overload
+    def bucket(
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[TupleK]
+    ) -> CodedBucketView[V, TupleK, Never]: ...
+
+    @overload
     def bucket(self, name: str | bytes, *, key_type: type[K]) -> CodedBucketView[bytes, K]: ...
 
     @overload
@@ -85,12 +94,7 @@ class View:
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: TypedCodecName = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedBucketView[V, K]: ...
 
     def bucket(

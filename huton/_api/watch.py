@@ -6,6 +6,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Generic, Literal
 
+import attrs
 import trio
 
 from huton._api.codecs import NO_CODEC, Coder
@@ -75,9 +76,10 @@ class Watch(Generic[V, K]):
     snapshot.
     """
 
-    def __init__(self, cursor: Cursor, coder: Coder[V, K] = NO_CODEC) -> None:
+    def __init__(self, cursor: Cursor, coder: Coder[V, K] = NO_CODEC, stop: bytes | None = None) -> None:
         self._cursor = cursor
         self._coder = coder
+        self._stop = stop  # The cursor matches the bytes of a prefix, so it also has keys beyond that of a tuple.
         self._pid = real_pid()
         # Serializes calls for the next batch, including a call from another thread that is still being cancelled.
         self._lock = trio.Lock()
@@ -123,7 +125,7 @@ class Watch(Generic[V, K]):
         if self._has_ready_batch():
             batch = self._cursor.next_batch()
             if batch is not None:
-                return batch
+                return batch if self._stop is None else _before(batch, self._stop)
         if self._lock.locked():
             await self._lock.acquire()
         else:
@@ -163,7 +165,7 @@ class Watch(Generic[V, K]):
         while self.is_open:
             batch = self._cursor.next_batch()
             if batch is not None:
-                return batch
+                return batch if self._stop is None else _before(batch, self._stop)
             await self._cursor.wait()
         raise Closed("this watch is closed, or was not opened: use it within its block")
 
@@ -204,3 +206,7 @@ class Watch(Generic[V, K]):
             if not self.is_finished:
                 raise
             raise StopAsyncIteration from None
+
+
+def _before(batch: Batch[bytes], stop: bytes) -> Batch[bytes]:
+    return attrs.evolve(batch, changes=tuple([change for change in batch.changes if change.key < stop]))

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if sys.version_info >= (3, 13):
     from typing import TypeVar
 else:
     from typing_extensions import TypeVar
 
+if TYPE_CHECKING:
+    from uuid import UUID  # noqa: TID251  # only a type
+
 
 ValueT = TypeVar("ValueT", default=bytes)
 """The type of a bucket's values."""
 
-K = TypeVar("K", bound=str | bytes, default=bytes)
+K = TypeVar("K", default=bytes)
 """The type in which a bucket returns its keys."""
 
-KeyT = TypeVar("KeyT", bound=str | bytes)
+S = TypeVar("S", default=str | bytes, covariant=True)  # noqa: PLC0105  # the reference shows the name
+"""The types that a bucket accepts as keys besides ``K``. It is ``Never`` if the keys are integers or tuples."""
+
+KeyT = TypeVar("KeyT")
+TextK = TypeVar("TextK", bound=str | bytes)
+TupleK = TypeVar("TupleK", bound="int | UUID | tuple[Any, ...]")
 
 MISSING: Final[Any] = object()
 """The default of an optional argument for which None is an ordinary value."""

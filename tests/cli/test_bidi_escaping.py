@@ -9,7 +9,7 @@ import pytest
 
 from huton._util.log_format import EscapingFormatter
 from huton._util.text import escape_controls, quote_bytes
-from huton.cli.commands.keys import escape_bytes
+from huton.cli.key_text import escape_bytes
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import DEADLINE_S

@@ -25,7 +25,7 @@ from huton._api import coded_bucket as inner_coded_bucket
 from huton._api import subscriptions as inner_subscriptions
 from huton._api import transactions as inner_transactions
 from huton._api import watch as inner_watch
-from huton._api.arguments import Key, Seconds
+from huton._api.arguments import Key, Prefix, Seconds
 from huton._api.bridge.asyncio import (
     TaskBlock,
     call,
@@ -57,6 +57,7 @@ from huton._api.paging import Page
 from huton._api.publishing import encode_message
 from huton._api.queues import queue as inner_queue
 from huton._api.queues import transaction_queue as inner_transaction_queue
+from huton._api.ranges import clear_query, count_query
 from huton._api.subscriptions import Message
 from huton._api.transact import call_async
 from huton._api.transaction_bucket import TransactionBucket
@@ -66,7 +67,7 @@ from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton._util.security.keys import hide_keys
-from huton._util.signatures import K, KeyT
+from huton._util.signatures import MISSING, K, KeyT, S
 from huton.aio import (
     CodedBucket,
     D,
@@ -222,10 +223,10 @@ class Node(SameRepr):
             retry_policy.finish(self._loop.call_soon)
 
 
-class Bucket(SameRepr, Generic[V, K, E]):
-    async def get(self, key: Key, default: D | None, *, min_revision: int | None) -> V | D | None:
+class Bucket(SameRepr, Generic[V, K, S, E]):
+    async def get(self, key: K | S, default: D | None, *, min_revision: int | None) -> V | D | None:
         if self._is_coded:
-            key = self._coder.encode_key(key)
+            key = cast("Any", self._coder.encode_key(key))
         value: Any = self._inner._try_get(key, min_revision)
         if value is DECLINED:
             value = await call(self._loop, self._inner.get, key, min_revision=min_revision)
@@ -235,23 +236,23 @@ class Bucket(SameRepr, Generic[V, K, E]):
             return default
         return self._coder.decode(cast("bytes", key), value) if self._is_coded else value
 
-    async def set(self, key: Key, value: V, **forwarded: Any) -> int:
+    async def set(self, key: K | S, value: V, **forwarded: Any) -> int:
         if self._is_coded:
             return await call(
                 self._loop, self._inner.set, self._coder.encode_key(key), self._coder.encode(value), **forwarded
             )
         return await call(self._loop, self._inner.set, key, value, **forwarded)
 
-    def get_local(self, key: Key, default: D | None) -> V | D | None:
+    def get_local(self, key: K | S, default: D | None) -> V | D | None:
         if not self._is_coded:
             return self._inner.get_local(key, default)
         encoded = self._coder.encode_key(key)
         data = self._inner.get_local(encoded)
         return default if data is None else self._coder.decode(encoded, data)
 
-    async def scan(self, *, min_revision: int | None, **forwarded: Any) -> list[E]:
+    async def scan(self, *, min_revision: int | None, **forwarded: Any) -> Page[E]:
         query = scan_query(self.name, self._coder, **forwarded)
-        return self._coder.decode_entries(await call(self._loop, self._inner._query, query, min_revision))
+        return self._coder.decode_page(await call(self._loop, self._inner._scan, query, min_revision))
 
     async def create_index(self, index: Index[V]) -> None:
         await call(self._loop, self._inner.create_index, check_codec(index, self._coder))
@@ -261,9 +262,17 @@ class Bucket(SameRepr, Generic[V, K, E]):
         found = await call(self._loop, self._inner._query, query, min_revision)
         return self._coder.decode_page(found_page(index, found))
 
-    def scan_local(self, **forwarded: Any) -> list[E]:
+    def scan_local(self, **forwarded: Any) -> Page[E]:
         query = scan_query(self.name, self._coder, **forwarded)
-        return self._coder.decode_entries(self._loop.run_sync(self._inner._query_local, query))
+        return self._coder.decode_page(self._loop.run_sync(self._inner._scan_local, query))
+
+    async def count(self, prefix: Prefix, *, min_revision: int | None) -> int:
+        return await call(self._loop, self._inner._count, count_query(self.name, self._coder, prefix), min_revision)
+
+    async def clear(self, prefix: Prefix, *, holding: FencingToken | None) -> int:
+        if prefix is MISSING:
+            return await call(self._loop, self._inner.clear, holding=holding)
+        return await call(self._loop, self._inner._clear_prefix, clear_query(self.name, self._coder, prefix), holding)
 
     def keys(self, **forwarded: Any) -> AsyncIterator[K]:
         query = page_query(self.name, self._coder, **forwarded, keys_only=True)
@@ -283,19 +292,19 @@ class Bucket(SameRepr, Generic[V, K, E]):
     def __aiter__(self) -> AsyncIterator[K]:
         return self.keys()
 
-    def as_dict(self, key: Key, **forwarded: Any) -> StoredDict[V, K]:
+    def as_dict(self, key: object, **forwarded: Any) -> StoredDict[V, Any]:
         access = self._inner.as_dict(self._coder.encode_key(key), **forwarded)._access
         return StoredDict(access.through(partial(call, self._loop)), self._coder)
 
-    def as_set(self, key: Key, **forwarded: Any) -> StoredSet[V]:
+    def as_set(self, key: K | S, **forwarded: Any) -> StoredSet[V]:
         access = self._inner.as_set(self._coder.encode_key(key), **forwarded)._access
         return StoredSet(access.through(partial(call, self._loop)), self._coder)
 
-    def as_deque(self, key: Key, **forwarded: Any) -> StoredDeque[V]:
+    def as_deque(self, key: K | S, **forwarded: Any) -> StoredDeque[V]:
         access = self._inner.as_deque(self._coder.encode_key(key), **forwarded)._access
         return StoredDeque(access.through(partial(call, self._loop)), self._coder)
 
-    def as_ranking(self, key: Key, **forwarded: Any) -> StoredRanking[V]:
+    def as_ranking(self, key: K | S, **forwarded: Any) -> StoredRanking[V]:
         access = self._inner.as_ranking(self._coder.encode_key(key), **forwarded)._access
         return StoredRanking(access.through(partial(call, self._loop)), self._coder)
 
@@ -426,7 +435,7 @@ class Watch(Stream, Generic[V, K]):
 
 
 class Mirror(Block, SameRepr, Generic[KeyT, V]):
-    def __getitem__(self, key: Key) -> V:
+    def __getitem__(self, key: KeyT | Key) -> V:
         return self._inner[key]
 
     def __contains__(self, key: object) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, Generic, Literal, Self, Unpack, cast
 from huton._api import arguments
 from huton._api import coded_bucket as inner_coded_bucket
 from huton._api import mirror as inner_mirror
-from huton._api.arguments import Key, Seconds
+from huton._api.arguments import Seconds
 from huton._api.bridge.closable import E, find_closed_state, launch_early, lazy_client, load_coder, open_closed
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.lifetime import NodeContext
@@ -29,7 +29,7 @@ from huton._api.transact import call_blocking
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.declined import DECLINED
 from huton._util.security.keys import hide_keys
-from huton._util.signatures import MISSING, K, KeyT
+from huton._util.signatures import MISSING, K, KeyT, S
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
 from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V, View
@@ -113,10 +113,10 @@ class Node:
             retry_policy.finish(self._loop.call_soon)
 
 
-class Bucket(Generic[V, K, E]):
-    def get(self, key: Key, default: D | None, *, min_revision: int | None, timeout: Seconds | None) -> V | D | None:
+class Bucket(Generic[V, K, S, E]):
+    def get(self, key: K | S, default: D | None, *, min_revision: int | None, timeout: Seconds | None) -> V | D | None:
         if self._is_coded:
-            key = self._coder.encode_key(key)
+            key = cast("Any", self._coder.encode_key(key))
         value: Any
         if self._closed is None or min_revision is not None or (value := self._get_closed(key)) is DECLINED:
             value = self._inner._try_get(key, min_revision)
@@ -146,38 +146,38 @@ class Bucket(Generic[V, K, E]):
         bucket: Bucket = Bucket(self._inner.within(transaction._inner), transaction._loop)
         return cast("Self", CodedBucket(bucket, self._coder) if self._is_coded else bucket)
 
-    def as_dict(self, key: Key, **forwarded: Any) -> StoredDict[V, K]:
+    def as_dict(self, key: object, **forwarded: Any) -> StoredDict[V, Any]:
         access = self._inner.as_dict(self._coder.encode_key(key), **forwarded)._access
         return StoredDict(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_set(self, key: Key, **forwarded: Any) -> StoredSet[V]:
+    def as_set(self, key: K | S, **forwarded: Any) -> StoredSet[V]:
         access = self._inner.as_set(self._coder.encode_key(key), **forwarded)._access
         return StoredSet(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_deque(self, key: Key, **forwarded: Any) -> StoredDeque[V]:
+    def as_deque(self, key: K | S, **forwarded: Any) -> StoredDeque[V]:
         access = self._inner.as_deque(self._coder.encode_key(key), **forwarded)._access
         return StoredDeque(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
-    def as_ranking(self, key: Key, **forwarded: Any) -> StoredRanking[V]:
+    def as_ranking(self, key: K | S, **forwarded: Any) -> StoredRanking[V]:
         access = self._inner.as_ranking(self._coder.encode_key(key), **forwarded)._access
         return StoredRanking(BlockingAccess(access, partial(call, self._loop)), self._coder)
 
     # Only this module has the operators, because an operator cannot be awaited.
 
-    def __getitem__(self, key: Key) -> V:
+    def __getitem__(self, key: K | S) -> V:
         value: V = self.get(key, MISSING)
         if value is MISSING:
             raise KeyError(key)
         return value
 
-    def __setitem__(self, key: Key, value: V) -> None:
+    def __setitem__(self, key: K | S, value: V) -> None:
         self.set(key, value)
 
-    def __delitem__(self, key: Key) -> None:
+    def __delitem__(self, key: K | S) -> None:
         if not self.delete(key):
             raise KeyError(key)
 
-    def __contains__(self, key: Key) -> bool:
+    def __contains__(self, key: K | S) -> bool:
         encoded = self._coder.encode_key(key) if self._is_coded else key
         try:
             if (data := self._get_closed(encoded)) is DECLINED:

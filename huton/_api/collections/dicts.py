@@ -25,7 +25,8 @@ D = TypeVar("D")
 class StoredDict(Handle[V, K], Generic[V, K]):
     """A mapping of fields to values that is stored in one key: a Redis hash. Returned by ``Bucket.as_dict``.
 
-    Fields are str or bytes of any length, and are returned in the bucket's key type. Values use the bucket's codec.
+    Fields are str or bytes of any length, and are returned as str if the bucket has another ``key_type`` than
+    bytes. Values use the bucket's codec.
 
     Each method is atomic, and raises the errors of a read or a write of ``Bucket``. It raises ``WrongType`` if the key
     holds another type of value. A missing key is an empty collection, and removing the last element deletes the key.

@@ -20,7 +20,7 @@ class Handle(Generic[V, K]):
 
     def __init__(self, target: Target, coder: Coder[V, K]) -> None:
         self._target = target
-        self._coder = coder
+        self._coder: Coder[V, K] = coder.for_elements()
 
     @property
     def key(self) -> bytes:

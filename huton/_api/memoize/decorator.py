@@ -269,7 +269,9 @@ class Memoizer:
         is_in_class = not caller.f_code.co_flags & inspect.CO_OPTIMIZED and "__qualname__" in caller.f_locals
         return MemoizedMethod(wrapper) if is_in_class or keys.takes_receiver else wrapper
 
-    def _with_coder(self, coder: Coder[Any, Any]) -> Memoizer:
+    def _with_coder(self, coder: Coder[Any, Any] | None) -> Memoizer:
+        if coder is not None and coder.key_type not in (str, bytes):
+            raise InvalidRequest("memoize chooses its own keys: use a bucket without key_type")
         return attrs.evolve(self, coder=coder)
 
     def _with_runners(self, runners: tuple[BlockingRunner, AsyncRunner]) -> Memoizer:

@@ -73,25 +73,28 @@ class Batch(Generic[V, K]):
         """Apply this batch to *known*, a mapping of keys to values that mirrors the bucket's strings.
 
         Raises:
-            InvalidRequest: the bucket's codec cannot decode some values. Their keys are removed from *known*, and all
+            InvalidRequest: some keys or values cannot be decoded. Those keys are removed from *known*, and all
                 other changes are applied.
         """
         unreadable, first_error = 0, ""
         if self.reset:
             known.clear()
         for change in self.changes:
-            if change.kind in ("set", "ttl"):
-                try:
-                    value = cast("V", change.value)
-                except InvalidRequest as error:
-                    known.pop(change.key, None)
-                    unreadable, first_error = unreadable + 1, first_error or str(error)
-                else:
-                    known[change.key] = value
-            elif change.kind == "cleared":
+            if change.kind == "cleared":
                 known.clear()
-            else:
-                known.pop(change.key, None)
+                continue
+            try:
+                key = change.key
+                try:
+                    if change.kind in ("set", "ttl"):
+                        known[key] = cast("V", change.value)
+                    else:
+                        known.pop(key, None)
+                except InvalidRequest:
+                    known.pop(key, None)
+                    raise
+            except InvalidRequest as error:
+                unreadable, first_error = unreadable + 1, first_error or str(error)
         if unreadable:
             raise InvalidRequest(
                 first_error if unreadable == 1 else f"{first_error}; {unreadable - 1} more values cannot be decoded"

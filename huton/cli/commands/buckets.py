@@ -9,7 +9,7 @@ import click
 
 from huton._util.system.terminal import decode_argument
 from huton.cli.client.http_client import CollectionPair, NodeClient, decode_bytes_field
-from huton.cli.commands.keys import escape_bytes
+from huton.cli.key_text import escape_bytes
 from huton.cli.output import format_table, json_option, print_json
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options

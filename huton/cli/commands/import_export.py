@@ -18,10 +18,10 @@ from click.core import ParameterSource
 
 from huton._util.cli_output import exit_with_error
 from huton._util.object_url import is_url
-from huton._util.system.terminal import encode_argument
 from huton._util.text import bytes_to_json_field, escape_controls, quote_bytes
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import DashArgumentsCommand
+from huton.cli.key_text import KeyText, tuple_keys_option
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, PathType
 from huton.cli.output import format_table, json_option, print_result, print_warning
 from huton.cli.progress import Progress
@@ -59,7 +59,7 @@ REDIS_URL: Final = re.compile(r"\s*((redis|valkey)[\w+]*|unix)://", re.IGNORECAS
 
 TABLE_OPTIONS: Final = (
     *("format", "delimiter", "quoting", "encoding", "raw", "no_header", "no_ttl", "whole_record", "json_values"),
-    *("key_column", "value_column", "ttl_column", "keep_last"),
+    *("key_column", "value_column", "ttl_column", "keep_last", "key_text"),
 )
 
 REDIS_HELP: Final = """
@@ -181,6 +181,7 @@ happens if it changes between two pages of 1,000 elements, or has consumer group
 @delimiter_option(help="The character between CSV cells.  [default: a comma]")
 @encoding_option(help="Text encoding of the output.")
 @click.option("--raw", is_flag=True, help="Write text such as =1+1 unescaped, although a spreadsheet evaluates it.")
+@tuple_keys_option
 @bucket_option
 @client_options
 def export(
@@ -195,6 +196,7 @@ def export(
     delimiter: str | None,
     encoding: str,
     raw: bool,
+    key_text: KeyText,
     bucket: str,
 ) -> None:
     """Write the keys that begin with PREFIX, with their values and TTLs, to standard output as a table.
@@ -234,19 +236,23 @@ def export(
     to_terminal = sys.stdout is not None and sys.stdout.isatty()
     with Progress("export", "keys", enabled=not to_terminal) as progress:
         patient = attrs.evolve(client, retry_timeout=RETRY_TIMEOUT_S)
-        pairs = patient.scan(bucket, encode_argument(prefix))
+        pairs = key_text.scan(patient, bucket, prefix)
         if progress.enabled:
             pairs = _counted(pairs, progress)
             progress.total_items = 0 if prefix else patient.usage(bucket)["keys"]
         if format == "jsonl":
-            lines = json_lines(expand_collections(patient, bucket, pairs, warn), encoding=encoding)
+            lines = json_lines(
+                _with_key_text(expand_collections(patient, bucket, pairs, warn), key_text), encoding=encoding
+            )
         else:
             delimiter = delimiter or ("\t" if format == "tsv" else ",")
-            if _has_collections(patient, bucket, encode_argument(prefix)):
+            if _has_collections(patient, bucket, key_text.parse(prefix)):
                 pairs, header = expand_collections(patient, bucket, pairs, warn), COLLECTIONS_HEADER
             else:  # A collection can only be one that was written during the export.
                 pairs, header = (pair for pair in pairs if not isinstance(pair, CollectionPair)), HEADER
-            lines = csv_lines(pairs, delimiter=delimiter, encoding=encoding, raw=raw, header=header)
+            lines = csv_lines(
+                _with_key_text(pairs, key_text), delimiter=delimiter, encoding=encoding, raw=raw, header=header
+            )
         _write_lines((escape_controls(line, keep="\t\n") for line in lines) if to_terminal else lines, encoding)
     if incomplete:
         exit_with_error(
@@ -282,6 +288,10 @@ def _has_collections(client: NodeClient, bucket: str, prefix: bytes) -> bool:
     return client.may_have_collections(bucket) and any(
         isinstance(pair, CollectionPair) for pair in client.scan(bucket, prefix)
     )
+
+
+def _with_key_text(rows: Iterable[KeyValuePair], key_text: KeyText) -> Iterable[KeyValuePair]:
+    return (attrs.evolve(row, key=key_text.format(row.key).encode()) for row in rows) if key_text.is_tuple else rows
 
 
 def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyValuePair]:
@@ -381,6 +391,7 @@ does not check the node's size limits. The import waits up to 30 seconds for a l
 @click.option("--whole-record", is_flag=True, help="Store each row as a JSON object; a TTL needs --ttl-column.")
 @click.option("--json-values", is_flag=True, help='Store strings as JSON too, for buckets with codec="json".')
 @click.option("--keep-last", is_flag=True, help="Of several rows with the same key, store the last.")
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
@@ -466,6 +477,7 @@ def _select_columns(
     whole_record: bool,
     json_values: bool,
     keep_last: bool,
+    key_text: KeyText,
 ) -> Columns:
     """Return the columns to import as key, value and TTL, according to the command-line options."""
     if no_ttl and ttl_column:
@@ -481,9 +493,8 @@ def _select_columns(
     default_ttl = None if no_ttl or whole_record or ttl in (key.casefold(), value.casefold()) else ttl
     if key.casefold() == value.casefold() and not whole_record and not (key_column and value_column):
         raise click.UsageError(f"column {key!r} would be both key and value: pass --key-column and --value-column")
-    return Columns(
-        key, None if whole_record else value, ttl_column or default_ttl, bool(ttl_column), json_values, keep_last
-    )
+    values, ttls = None if whole_record else value, ttl_column or default_ttl
+    return Columns(key, values, ttls, bool(ttl_column), json_values, keep_last, key_text.is_tuple)
 
 
 class _DryRunWriter:

@@ -11,9 +11,10 @@ import click
 
 from huton._util.cli_output import exit_with_error
 from huton._util.stored_patches import appended_patch, has_patch, inserted_patch
-from huton._util.text import bytes_to_json_field, escape_controls
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
+from huton.cli.key_text import KeyText, escape_bytes, tuple_keys_option
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, DurationType
 from huton.cli.output import json_option, print_json, print_result, print_warning
 from huton.cli.requests import bucket_option, client_options
@@ -40,21 +41,23 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @click.option("--elements", is_flag=True, help="Print the elements of a collection, one per line.")
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
-def get(client: NodeClient, key: str, elements: bool, bucket: str, as_json: bool) -> None:
+def get(client: NodeClient, *, key: str, elements: bool, key_text: KeyText, bucket: str, as_json: bool) -> None:
     """Print the value of KEY."""
+    name = key_text.parse(key)
     if elements:
-        _print_elements(client, bucket, key, as_json)
+        _print_elements(client, bucket, key, key_text, as_json)
         return
     if as_json:
-        print_json(_get_pair(client, bucket, key).to_json())
+        print_json(key_text.to_json(name, _get_pair(client, bucket, key, name).to_json()))
         return
     try:
-        value = client.get(bucket, os.fsencode(key))
+        value = client.get(bucket, name)
     except WrongType:
-        pair = _get_pair(client, bucket, key)
+        pair = _get_pair(client, bucket, key, name)
         if isinstance(pair, CollectionPair):
             advice = ": pass --elements to print it" if pair.type in ELEMENT_TYPES else ""
             exit_with_error(EXIT_USAGE, f"the key {key!r} holds a {escape_controls(pair.type)}, not a string{advice}")
@@ -68,12 +71,12 @@ def get(client: NodeClient, key: str, elements: bool, bucket: str, as_json: bool
         write_stdout(value)
 
 
-def _print_elements(client: NodeClient, bucket: str, key: str, as_json: bool) -> None:
+def _print_elements(client: NodeClient, bucket: str, key: str, key_text: KeyText, as_json: bool) -> None:
     row = None
     try:
-        for row in read_element_rows(client, bucket, os.fsencode(key), print_warning):
+        for row in read_element_rows(client, bucket, key_text.parse(key), print_warning):
             if as_json:
-                print_json(to_record(row, "utf-8"))
+                print_json(key_text.to_json(row.key, to_record(row, "utf-8")))
                 continue
             cells = [] if row.type == "list" else [escape_bytes(row.member)]
             cells += [escape_bytes(row.value)] if row.has_value else [] if row.score is None else [str(row.score)]
@@ -101,12 +104,13 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @click.option("--patch", "shows_patch", is_flag=True, help="Print only the value's patch as JSON, or null.")
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
-def stat(client: NodeClient, key: str, shows_patch: bool, bucket: str, as_json: bool) -> None:
+def stat(client: NodeClient, *, key: str, shows_patch: bool, key_text: KeyText, bucket: str, as_json: bool) -> None:
     """Show the size of the value of KEY, its revisions, and the time until it expires."""
-    pair = _get_pair(client, bucket, key)
+    pair = _get_pair(client, bucket, key, key_text.parse(key))
     size, revisions = pair.size if isinstance(pair, CollectionPair) else len(pair.value), pair.revisions
     value = b"" if isinstance(pair, CollectionPair) else pair.value
     if shows_patch:
@@ -117,7 +121,7 @@ def stat(client: NodeClient, key: str, shows_patch: bool, bucket: str, as_json: 
         return
     if as_json:
         patch = {"has_patch": True} if has_patch(value) else {}
-        print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl, **patch})
+        print_json({**key_text.to_json(pair.key), "size": size, **revisions, "ttl": pair.ttl, **patch})
         return
     if isinstance(pair, CollectionPair):
         click.echo(f"type      {escape_controls(pair.type)}\nelements  {pair.length:,}")
@@ -129,8 +133,8 @@ def stat(client: NodeClient, key: str, shows_patch: bool, bucket: str, as_json: 
         click.echo("patch     yes (show it with --patch)")
 
 
-def _get_pair(client: NodeClient, bucket: str, key: str) -> KeyValuePair:
-    name = os.fsencode(key)
+def _get_pair(client: NodeClient, bucket: str, key: str, name: bytes) -> KeyValuePair:
+    """Return the key *name*, which the user has given as *key*."""
     try:
         pair = client.get_pair(bucket, name)
     except WrongType:
@@ -157,6 +161,7 @@ Prints the revision of the write. The revision increases with every write to the
 )
 @click.argument("key")
 @click.argument("value")
+@tuple_keys_option
 @bucket_option
 @click.option(
     "--ttl",
@@ -168,16 +173,25 @@ Prints the revision of the write. The revision increases with every write to the
 @json_option
 @client_options
 def set_(
-    client: NodeClient, *, key: str, value: str, bucket: str, ttl: float | None, text: bool, as_json: bool
+    client: NodeClient,
+    *,
+    key: str,
+    value: str,
+    key_text: KeyText,
+    bucket: str,
+    ttl: float | None,
+    text: bool,
+    as_json: bool,
 ) -> None:
     """Set KEY to VALUE, or to all of standard input if VALUE is '-'."""
+    name = os.fsencode(key) if text and not key_text.is_tuple else key_text.parse(key)
     if value == "-" and not text:
         data = read_stdin()
         # Report the read: in a shell loop over a file, an accidental '-' consumes the rest of that file.
         click.echo(f"read {len(data):,} bytes from standard input", err=True)
     else:
         data = os.fsencode(value)
-    revision = client.set(bucket, os.fsencode(key), data, ttl=ttl)
+    revision = client.set(bucket, name, data, ttl=ttl)
     print_result(as_json, f"revision {revision}", revision=revision)
 
 
@@ -192,12 +206,13 @@ Examples:
 If the key does not exist, the command prints an error and exits with code 1.""",
 )
 @click.argument("key")
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
-def delete(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+def delete(client: NodeClient, key: str, key_text: KeyText, bucket: str, as_json: bool) -> None:
     """Delete KEY."""
-    if not client.delete(bucket, os.fsencode(key)):
+    if not client.delete(bucket, key_text.parse(key)):
         _exit_missing(bucket, key)
     if as_json:
         print_json({"deleted": True})
@@ -210,40 +225,40 @@ Examples:
   huton scan                                  every key in the bucket
   huton scan user/ --limit 10
   huton scan user/ --keys | wc -l
+  huton scan --tuple-keys '["acme"]'          the tuples that begin with "acme"
 
 \b
 Prints one line per key, in byte order: key, tab, value. Tabs, newlines,
 backslashes and bytes that are not printable UTF-8 are escaped as \\xNN.
-Use 'huton get' for the exact bytes. A collection appears as <hash, 3 elements>.""",
+Use 'huton get' for the exact bytes. A collection appears as <hash, 3 elements>.
+
+\b
+Every command accepts a key or prefix exactly as it is printed here. In any other
+spelling, a backslash is literal. With --tuple-keys, a part of the type bytes is
+{"bytes": "HEX"}, and a UUID is {"uuid": "UUID"}.""",
 )
 @click.argument("prefix", default="")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
 @click.option("--keys", is_flag=True, help="Print only the keys.")
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
-def scan(client: NodeClient, *, prefix: str, limit: int | None, keys: bool, bucket: str, as_json: bool) -> None:
+def scan(
+    client: NodeClient, *, prefix: str, limit: int | None, keys: bool, key_text: KeyText, bucket: str, as_json: bool
+) -> None:
     """Print the keys that begin with PREFIX, and their values."""
-    for pair in client.scan(bucket, os.fsencode(prefix), limit=limit):
+    for pair in key_text.scan(client, bucket, prefix, limit):
         if as_json:
-            print_json(dict(bytes_to_json_field("key", pair.key)) if keys else pair.to_json())
+            print_json(key_text.to_json(pair.key, None if keys else pair.to_json()))
         elif isinstance(pair, CollectionPair) and not keys:
-            click.echo(f"{escape_bytes(pair.key)}\t{describe_collection(pair.type, pair.length)}")
+            click.echo(f"{key_text.format(pair.key)}\t{describe_collection(pair.type, pair.length)}")
         else:
-            click.echo(escape_bytes(pair.key) if keys else f"{escape_bytes(pair.key)}\t{escape_bytes(pair.value)}")
+            click.echo(
+                key_text.format(pair.key) if keys else f"{key_text.format(pair.key)}\t{escape_bytes(pair.value)}"
+            )
 
 
 def describe_collection(type: str, length: int) -> str:
     """Return the text that stands in for the value of a collection, such as ``<hash, 3 elements>``."""
     return f"<{escape_controls(type)}, {length:,} {'element' if length == 1 else 'elements'}>"
-
-
-def escape_bytes(data: bytes) -> str:
-    """Return *data* as one line of text, escaped so that the bytes can be recovered unambiguously."""
-    text = data.decode("utf-8", "surrogateescape")
-    return "".join(
-        character
-        if character.isprintable() and character != "\\"
-        else "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
-        for character in text
-    )

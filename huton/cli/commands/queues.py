@@ -12,8 +12,8 @@ import click
 from huton._util.cli_output import exit_with_error
 from huton._util.text import format_duration
 from huton.cli.client.http_client import NodeClient, decode_bytes_field
-from huton.cli.commands.keys import escape_bytes
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
+from huton.cli.key_text import escape_bytes
 from huton.cli.output import (
     confirm,
     format_table,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,8 +16,9 @@ from huton._util.cli_output import EXIT_INTERRUPTED
 from huton._util.system.terminal import is_reader_gone
 from huton.cli.client.failover import FailoverClient
 from huton.cli.client.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
-from huton.cli.commands.keys import describe_collection, escape_bytes
+from huton.cli.commands.keys import describe_collection
 from huton.cli.dash_arguments import DashArgumentsCommand
+from huton.cli.key_text import KeyText, escape_bytes, tuple_keys_option
 from huton.cli.options import AddressType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import bucket_option, client_options
@@ -57,6 +57,7 @@ error, keeps retrying, and resumes where it left off.""",
     multiple=True,
     help="Another agent to fail over to, as if it were listed in --address. Can be given several times.",
 )
+@tuple_keys_option
 @bucket_option
 @json_option
 @client_options
@@ -66,6 +67,7 @@ def watch(
     name: str | None,
     bucket: str,
     prefix: str,
+    key_text: KeyText,
     since: int,
     also: tuple[Address, ...],
     as_json: bool,
@@ -80,16 +82,17 @@ def watch(
         clients += [attrs.evolve(agent, address=address) for address in also]
     elif also:
         raise click.UsageError("--also and --data-dir are mutually exclusive")
-    first = True
+    first, start = True, key_text.parse(prefix)
     try:
-        for batch in _watch_with_failover(clients, bucket, os.fsencode(prefix), since):
+        for batch in _watch_with_failover(clients, bucket, start, since):
             changes = [{"kind": "reset"}] if batch["reset"] and (since or not first) else []
-            changes += batch["changes"]
+            changes += [change for change in batch["changes"] if key_text.has_prefix(_key_of(change), start)]
             if as_json:
                 for change in changes:
-                    print_json({"revision": batch["revision"], **change})
+                    fields = key_text.to_json(key, change) if key_text.is_tuple and (key := _key_of(change)) else change
+                    print_json({"revision": batch["revision"], **fields})
             elif changes:
-                click.echo("\n".join(map(_format_change, changes)))
+                click.echo("\n".join([_format_change(change, key_text) for change in changes]))
             first = False
             if _is_stdout_closed():
                 return
@@ -129,8 +132,14 @@ def _watch_with_failover(
             yield {"revision": since, "reset": False, "complete": True, "changes": []}
 
 
-def _format_change(change: Mapping[str, Any]) -> str:
-    fields = [escape_bytes(decode_bytes_field(change, name)) for name in ("key", "value") if _has_field(change, name)]
+def _key_of(change: Mapping[str, Any]) -> bytes:
+    return decode_bytes_field(change, "key") if _has_field(change, "key") else b""
+
+
+def _format_change(change: Mapping[str, Any], key_text: KeyText) -> str:
+    fields = [key_text.format(_key_of(change))] if _has_field(change, "key") else []
+    if _has_field(change, "value"):
+        fields.append(escape_bytes(decode_bytes_field(change, "value")))
     if "type" in change:
         fields.append(describe_collection(change["type"], change["length"]))
     return "\t".join([change["kind"], *fields])

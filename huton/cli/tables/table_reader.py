@@ -13,6 +13,7 @@ import msgspec
 
 from huton._util.text import quote_bytes
 from huton.cli.client.http_client import KeyValuePair
+from huton.cli.key_text import parse_tuple
 from huton.cli.options import parse_duration
 from huton.cli.tables.csv_reader import read_csv_records
 from huton.cli.tables.duplicate_keys import KeyTracker
@@ -31,6 +32,7 @@ from huton.cli.tables.table_records import (
     encoding_error,
 )
 from huton.cli.tables.table_writer import is_export_header
+from huton.errors import InvalidRequest
 
 TRACKED_COLUMNS_MAX: Final = 200
 """Maximum number of distinct column names that an import remembers.
@@ -192,9 +194,14 @@ def _parse_score(line: int, record: Record) -> float | str:
 
 
 def _to_pair(line: int, record: Record, columns: Columns) -> KeyValuePair:
-    if not isinstance(record.get(columns.key), str | None):
+    if not (columns.has_tuple_keys or isinstance(record.get(columns.key), str | None)):
         raise BadRow(line, f"{columns.key} must be a string or a number")
     key = _cell_bytes(line, record, columns.key)
+    if columns.has_tuple_keys:
+        try:
+            key = parse_tuple(key.decode(errors="surrogateescape"))
+        except InvalidRequest as error:
+            raise BadRow(line, str(error)) from None
     if not key:
         raise BadRow(line, f"{columns.key} is empty")
     if columns.value is None:

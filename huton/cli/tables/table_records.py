@@ -71,6 +71,7 @@ class Columns:
         ttl_required: the user named the TTL column, so it must exist.
         json_values: store every value as JSON, so that strings get quotes.
         keep_last: a row may overwrite an earlier one.
+        has_tuple_keys: each key is a JSON array, or the text of one.
     """
 
     key: str = "key"
@@ -79,6 +80,7 @@ class Columns:
     ttl_required: bool = False
     json_values: bool = False
     keep_last: bool = False
+    has_tuple_keys: bool = False
 
     @property
     def allows_elements(self) -> bool:

@@ -45,7 +45,7 @@ def in_threads(db: huton.sync.Node) -> None:
     assert_type(users, huton.sync.CodedBucket[User])
     assert_type(users["ada"], User)
     assert_type(users.get("ada"), User | None)
-    assert_type(users.scan(), list[huton.Entry[User]])
+    assert_type(users.scan(), huton.Page[huton.Entry[User]])
     assert_type(dict(users.items()), dict[bytes, User])
     users["ada"] = User("Ada")
     users["ada"] = Order(1)  # type: ignore[assignment]
@@ -77,6 +77,31 @@ def in_threads(db: huton.sync.Node) -> None:
         assert_type(flags.get("dark-mode", False), bool)
         assert_type(flags.copy(), dict[str, bool])
         flags["dark-mode"] = mapping["dark-mode"]  # type: ignore[index]
+
+
+def with_tuple_keys(db: huton.sync.Node) -> None:
+    users = db.bucket("users", type=User, key_type=int)
+    annotated: huton.sync.CodedBucket[User, int] = users
+    assert_type(annotated[7], User)
+    assert_type(list(users.keys(start=7)), list[int])
+    assert_type(users.scan(limit=2, after=users.scan(limit=2).cursor)[0].key, int)
+    assert_type(users.as_dict(7).copy(), dict[str, User])
+    assert_type(db.bucket("users", type=User).as_dict("ada").copy(), dict[bytes, User])
+    users.set_many({7: User("Ada")})
+    users.get("7")  # type: ignore[call-overload]
+    db.bucket("raw").get(7)  # type: ignore[call-overload]
+
+    orders = db.bucket("orders", type=Order, key_type=tuple[str, int])
+    orders["acme", 7] = Order(1)
+    assert_type(orders.count(("acme",)), int)
+    assert_type(dict(orders.items(("acme",))), dict[tuple[str, int], Order])
+    assert_type(orders.watch(("acme",)).next().changes[0].key, tuple[str, int])
+    assert_type(orders.mirror(("acme",))["acme", 7], Order)
+    assert_type(list(db.bucket("notes", codec="text", key_type=tuple[bytes, bool])), list[tuple[bytes, bool]])
+    orders.delete((7, "acme"))  # type: ignore[arg-type]
+    with db.transaction() as transaction:
+        assert_type(orders.within(transaction).get(("acme", 7)), Order | None)
+        transaction.bucket("users", type=User, key_type=int).delete("7")  # type: ignore[arg-type]
 
 
 async def on_asyncio(db: huton.aio.Node) -> None:

@@ -47,6 +47,13 @@ with huton.sync.open(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLIN
     assert node.queues()["jobs"].ready == 0
     assert bucket.usage().keys == 2
     assert node.rate_limit("limit", 1, per=60).allowed
+    if hasattr(huton, "Page"):
+        orders = node.bucket("orders", key_type=tuple[str, int])
+        orders.set_many(dict.fromkeys([("a", number) for number in range(200)] + [("b", 1)], b""))
+        assert orders.scan(after=orders.scan(limit=200).cursor)[0].key == ("b", 1)
+        with node.view() as view:
+            assert view.bucket("orders", key_type=tuple[str, int]).count(("a",)) == 200
+        assert (orders.count(("a",)), orders.clear(("a",)), orders.count()) == (200, 200, 1)
     assert node.bucket("memo", codec="json").memoize(ttl=60, name="double")(lambda n: 2 * n)(2) == 4
     print(node.status().data_version, DATA_VERSION)
 """

@@ -24,6 +24,7 @@ RELEASED: list[tuple[Query[Any], list[object], object]] = [
     (queries.EntryQuery(b"b", (b"brief",)), [2, b"b", [b"brief"]], [BRIEF]),
     (queries.ScanQuery(b"b", b"", None, b"z", 5, True), [3, b"b", b"", None, b"z", 5, True], [KEPT, BRIEF]),
     (queries.CountQuery(b"b"), [4, b"b"], 2),
+    (queries.RangeCountQuery(b"b", b"k", None), [45, b"b", b"k", None], 1),
     (queries.TtlQuery(b"b", b"brief"), [5, b"b", b"brief"], 5_000_000_000),
     (queries.TtlQuery(b"b", b"kept"), [5, b"b", b"kept"], 0),
     (queries.TtlQuery(b"b", b"none"), [5, b"b", b"none"], None),
