@@ -8,7 +8,7 @@ from huton._runtime.backend.submit import WriteBackend
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton.core.kv.commands import VALUE_BYTES_MAX, LockCommand, SetSizeLimit, decode_command
 from huton.core.kv.coordination.rate_limits import Hit
-from huton.core.kv.indexes.commands import CreateIndex, DropIndex
+from huton.core.kv.index_commands import CreateIndex, DropIndex
 from huton.core.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
 from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.watchers import Watcher, Watchers

@@ -10,7 +10,7 @@ import attrs
 
 from huton.core.kv.commands import ENCODED_SWEEP, encode_command
 from huton.core.kv.entry import KeyValue
-from huton.core.kv.indexes.commands import BuildStep
+from huton.core.kv.index_commands import BuildStep
 from huton.core.kv.keyspace import scan
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term

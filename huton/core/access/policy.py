@@ -21,7 +21,7 @@ from huton.core.kv.conditions import LeaseHeld, LockHeld
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.turns import TURN_PREFIX
 from huton.core.kv.declarations import LogCommand
-from huton.core.kv.indexes.commands import BuildStep
+from huton.core.kv.index_commands import BuildStep
 from huton.core.kv.queries import (
     BucketsQuery,
     ChangesQuery,

@@ -16,7 +16,7 @@ from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_com
 from huton.core.kv.coordination.locks import ForceRelease, LockCommand, Release, Renew, Withdraw
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.declarations import LogCommand, Operation
-from huton.core.kv.indexes.commands import BuildStep, CreateIndex
+from huton.core.kv.index_commands import BuildStep, CreateIndex
 from huton.core.kv.indexes.state import INDEXES_MAX, LAST_INDEX_KEY, Definition, list_indexes
 from huton.core.kv.limits import KEY_BYTES_MAX, LIMITS, VALUE_BYTES_CAP
 from huton.core.kv.machine import KeyValueMachine

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from huton.core.kv.commands import decode_command
-from huton.core.kv.indexes.commands import BuildStep, CreateIndex, DropIndex
+from huton.core.kv.index_commands import BuildStep, CreateIndex, DropIndex
 from huton.core.kv.indexes.state import list_indexes
 from huton.core.kv.keyspace import scan
 from huton.core.kv.queries import FindQuery, ReadContext

@@ -19,7 +19,7 @@ from huton.core.kv.commands import (
     Sweep,
     TransactionCommand,
 )
-from huton.core.kv.indexes.commands import BuildStep
+from huton.core.kv.index_commands import BuildStep
 from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.sim.workloads.app.commands import OPERATIONS
 from huton.sim.workloads.app.model import BucketModel, Stored, StoreModel

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 from huton.core.kv.commands import LockCommand, SetSizeLimit
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.declarations import LogCommand, declared
-from huton.core.kv.indexes.commands import CreateIndex, DropIndex
+from huton.core.kv.index_commands import CreateIndex, DropIndex
 from huton.core.kv.values.pops import PutBack
 from huton.core.raft.types import Index, RecoveredState, Snapshot
 from huton.core.replica.sessions.table import Session

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.core.kv import commands
-from huton.core.kv.indexes.commands import CreateIndex, DropIndex
+from huton.core.kv.index_commands import CreateIndex, DropIndex
 from huton.core.kv.indexes.fields import encode_value
 from huton.core.kv.indexes.state import INDEXES_SINCE, Definition, Field
 from huton.core.kv.queries import FindQuery, IndexesQuery

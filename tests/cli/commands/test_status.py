@@ -16,7 +16,7 @@ from huton.cli.client.http_client import HttpClient
 from huton.cli.commands.status import _print_indexes, _print_rollback
 from huton.config import Config
 from huton.core.kv.commands import SetMany
-from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.index_commands import CreateIndex
 from huton.core.kv.indexes.fields import NULL
 from huton.core.kv.indexes.state import Definition, Field
 from huton.errors import AdminRequestRefused, HutonError

@@ -15,7 +15,7 @@ from huton.core.kv.commands import Clear, Set, SetSizeLimit
 from huton.core.kv.coordination.locks import Acquire
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.semaphores import AcquirePermit
-from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.index_commands import CreateIndex
 from huton.core.kv.queues.backup import JobsRecord
 from huton.core.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
 from huton.core.kv.receipts import PopWithReceipt

@@ -13,7 +13,7 @@ from huton._util.pacing import Interrupted
 from huton.core.kv.commands import Clear, Command, Set, SetMany, TransactionCommand, encode_command, frees_space
 from huton.core.kv.coordination.locks import Renew
 from huton.core.kv.growth import KeyValueGrowth
-from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.index_commands import CreateIndex
 from huton.core.kv.indexes.state import OUT_OF_SPACE, list_indexes
 from huton.core.kv.keyspace import count_keys, get_record
 from huton.core.kv.machine import KeyValueMachine

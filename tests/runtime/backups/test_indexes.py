@@ -21,7 +21,7 @@ from huton._util.version import DATA_VERSION_MIN
 from huton.cli import main
 from huton.core.kv.backup import iter_backup_records
 from huton.core.kv.commands import SetMany
-from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.index_commands import CreateIndex
 from huton.core.kv.indexes.state import INDEXES_SINCE, Definition, Field
 from huton.errors import CorruptRecord
 from tests.core.kv.backups import blocks_of, read

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from huton._server.redis import bulk, write_batching
 from huton.core.kv.commands import SetSizeLimit, encode_command
-from huton.core.kv.indexes.commands import CreateIndex
+from huton.core.kv.index_commands import CreateIndex
 from huton.core.kv.keyspace import get_entry, scan
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import Overloaded, RequestError

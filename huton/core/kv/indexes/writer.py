@@ -10,7 +10,7 @@ the build or the write meets it first.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -20,6 +20,7 @@ from huton.core.kv.indexes.state import (
     INDEXES_MAX,
     LAST_INDEX_KEY,
     OUT_OF_SPACE,
+    RECORD_BYTES_MAX,
     SIZE,
     TOO_MANY_INDEXES,
     Definition,
@@ -37,7 +38,6 @@ from huton.core.kv.indexes.state import (
 )
 from huton.core.kv.keyspace import discard_prefix, is_expired, prefix_end, record_kind, record_payload, value_size
 from huton.core.kv.limits import LIMITS
-from huton.core.kv.size_limit import SizeAccount
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed, UniqueViolation
@@ -55,6 +55,14 @@ STEP_BYTES_MAX: int = 1 << 17
 _Members = dict[bytes, bytes] | CommandFailed
 
 
+class Account(Protocol):
+    """The part of ``huton.core.kv.size_limit.SizeAccount`` that indexes use."""
+
+    def add_indexed(self, size: int) -> None: ...
+
+    def check_fits(self, key: bytes, value_bytes: int, entries_bytes: int) -> None: ...
+
+
 class BucketIndexes:
     """The indexes of one bucket, as one command changes them. Call ``save`` afterwards.
 
@@ -64,7 +72,7 @@ class BucketIndexes:
     """
 
     def __init__(
-        self, context: ApplyContext, state: StateWriter, name: bytes, key_prefix: bytes, account: SizeAccount | None
+        self, context: ApplyContext, state: StateWriter, name: bytes, key_prefix: bytes, account: Account | None
     ) -> None:
         self._context, self._state, self._name = context, state, name
         self._key_prefix, self._account = key_prefix, account
@@ -116,7 +124,8 @@ class BucketIndexes:
         if record_kind(record):
             return None
         value = record_payload(record)
-        self._spend(len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1)))
+        if len(value) <= RECORD_BYTES_MAX:  # A longer one is not read.
+            self._spend(len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1)))
         try:
             return parse_value(key, value)
         except CommandFailed as error:

@@ -6,7 +6,7 @@ import pytest
 
 from huton.core.kv import commands as c
 from huton.core.kv.growth import KeyValueGrowth
-from huton.core.kv.indexes.commands import BuildStep, CreateIndex, DropIndex
+from huton.core.kv.index_commands import BuildStep, CreateIndex, DropIndex
 from huton.core.kv.indexes.repair import repair_indexes
 from huton.core.kv.indexes.state import RECORD_BYTES_MAX, Definition, key_prefix, list_indexes
 from huton.core.kv.keyspace import count_keys
@@ -177,6 +177,17 @@ def test_background_work_reads_few_large_values_at_a_time() -> None:
 
     harness.sweep()
     harness.state.cluster_time = MS
+    assert harness.apply(c.Sweep()).count == 1
+
+
+def test_a_sweep_never_exceeds_the_limit_on_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An expired value that the build has skipped may be far longer than an indexed one."""
+    monkeypatch.setattr(LIMITS, "work", 6 * RECORD_BYTES_MAX)
+    harness = CallHarness()
+    harness.apply(c.SetWithOptions(BUCKET, rows(1, b"[" * 2 * RECORD_BYTES_MAX), MS))
+    harness.state.cluster_time = MS
+    harness.apply(CreateIndex(BUCKET, BY_PRICE))
+
     assert harness.apply(c.Sweep()).count == 1
 
 
