@@ -30,7 +30,6 @@ from huton._api.bridge.asyncio import (
     TaskBlock,
     call,
     checkpoint,
-    commit,
     current_task,
     exit_lock_block,
     iterate,
@@ -43,6 +42,7 @@ from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
 from huton._api.bridge.closable import E
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
+from huton._api.bridge.transaction_loop import TransactionLoop
 from huton._api.bridge.trio_thread import enter_block
 from huton._api.bucket_view import BucketView
 from huton._api.bypass import refuse_bypass
@@ -199,7 +199,7 @@ class Node(SameRepr):
 
     def transaction(self, *, holding: FencingToken | None, finishing: Job[Any] | None) -> Transaction:
         inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing, has_scope=True)
-        return Transaction(inner, pin_to_process(self._loop))
+        return Transaction(inner, TransactionLoop(inner, self._loop))
 
     async def transact(
         self,
@@ -212,10 +212,10 @@ class Node(SameRepr):
         retry_policy = self._inner.tries()
         try:
             while True:
-                loop, cancelling = pin_to_process(self._loop), current_task().cancelling()
+                inner, cancelling = retry_policy.new_attempt(holding, finishing), current_task().cancelling()
                 try:
-                    async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(transaction._inner._buffer, function, transaction, *args)
+                    async with Transaction(inner, TransactionLoop(inner, self._loop)) as transaction:
+                        return await call_async(inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
                     undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
@@ -311,7 +311,7 @@ class Bucket(SameRepr, Generic[V, K, S, E]):
     def within(self, transaction: Transaction) -> Self:
         if not isinstance(transaction, Transaction):
             raise arguments.not_a_transaction(transaction)
-        bucket: Bucket = Bucket(*join(self._inner, transaction._inner, transaction._loop))
+        bucket: Bucket = Bucket(join(self._inner, transaction._inner, transaction._loop), transaction._loop)
         return cast("Self", CodedBucket(bucket, self._coder) if self._is_coded else bucket)
 
     def watch(self, **forwarded: Any) -> Watch[V, K]:
@@ -373,13 +373,12 @@ class Transaction:
         return TransactionQueue(queue(**forwarded), self._loop)
 
     def close(self) -> None:
-        self._inner._end_scope()
-        with suppress(Closed, WrongProcess):
-            self._loop.run_sync(self._inner.close)
+        self._inner.close()
 
     async def __aenter__(self) -> Transaction:
         self._inner._refuse_nesting()
-        await call(self._loop, enter_block, self._inner)
+        self._loop.begin_calls()
+        await call(self._loop.node_loop, enter_block, self._inner)
         self._inner._begin_scope()
         return self
 
@@ -388,10 +387,10 @@ class Transaction:
     ) -> Literal[False]:
         try:
             if error is None:
-                await commit(self._inner, self._loop)
+                self._loop.end_calls(self._inner._buffer)
+                await call(self._loop.node_loop, self._inner._commit, self._inner._buffer.block_number)
         finally:
-            self._inner._end_scope()
-        self.close()
+            self.close()
         return False
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, Unpack, cast
+from typing import Any, Generic, Literal, Unpack, cast
 
 from huton._api import arguments
 from huton._api import coded_bucket as inner_coded_bucket
@@ -20,6 +20,7 @@ from huton._api.bridge.lifetime import NodeContext
 from huton._api.bridge.queue_threads import work_in_threads
 from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
 from huton._api.bridge.threads import call
+from huton._api.bridge.transaction_loop import TransactionLoop
 from huton._api.bridge.trio_thread import enter_block
 from huton._api.codecs import Codec, CodecName
 from huton._api.collections.access import BlockingAccess
@@ -103,10 +104,10 @@ class Node:
         retry_policy = self._inner.tries(timeout)
         try:
             while True:
-                loop = pin_to_process(self._loop)
+                inner = retry_policy.new_attempt(holding, finishing)
                 try:
-                    with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return cast("V", call_blocking(transaction._inner._buffer, function, transaction, *args))
+                    with Transaction(inner, TransactionLoop(inner, self._loop)) as transaction:
+                        return cast("V", call_blocking(inner._buffer, function, transaction, *args))
                 except Conflict as conflict:
                     call(self._loop, None, retry_policy.wait_before_retry, conflict)
         finally:
@@ -139,12 +140,6 @@ class Bucket(Generic[V, K, S, E]):
         except BaseException:
             close()
             raise
-
-    def within(self, transaction: Transaction) -> Self:
-        if not isinstance(transaction, Transaction):
-            raise arguments.not_a_transaction(transaction)
-        bucket: Bucket = Bucket(self._inner.within(transaction._inner), transaction._loop)
-        return cast("Self", CodedBucket(bucket, self._coder) if self._is_coded else bucket)
 
     def as_dict(self, key: object, **forwarded: Any) -> StoredDict[V, Any]:
         access = self._inner.as_dict(self._coder.encode_key(key), **forwarded)._access
@@ -202,8 +197,9 @@ class Bucket(Generic[V, K, S, E]):
 class Transaction:
     def __enter__(self) -> Transaction:
         self._inner._refuse_nesting()
-        if not begin_in_caller(self._loop, self._inner):
-            call(self._loop, None, enter_block, self._inner)
+        self._loop.begin_calls()
+        if not begin_in_caller(self._loop.node_loop, self._inner):
+            call(self._loop.node_loop, None, enter_block, self._inner)
         self._inner._begin_scope()
         return self
 
@@ -212,12 +208,11 @@ class Transaction:
     ) -> Literal[False]:
         try:
             if error is None:
-                if commit_in_caller(self._loop, self._inner):
-                    return False
-                call(self._loop, None, self._inner.__aexit__, None, None, None)
+                self._loop.end_calls(self._inner._buffer)
+                if not commit_in_caller(self._loop.node_loop, self._inner):
+                    call(self._loop.node_loop, None, self._inner._commit, self._inner._buffer.block_number)
         finally:
-            self._inner._end_scope()
-        self.close()
+            self.close()
         return False
 
 

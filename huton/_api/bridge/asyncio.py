@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -11,13 +12,15 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from huton._api.bridge.call_queue import CallQueue
-from huton._api.bridge.forks import Attachment, CallerLoop, NodeLoop
+from huton._api.bridge.forks import Attachment, NodeLoop
 from huton._api.bridge.single_query import try_in_caller
+from huton._api.bridge.transaction_loop import TransactionLoop
 from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton._api.bucket import Bucket
 from huton._api.bypass import check_forwarded, current_scope
 from huton._api.locks import Lock, LockBlock, leadership_terms
-from huton._api.transactions import Transaction
+from huton._api.transactions import Transaction, await_query_at
+from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton._util.exception_groups import leaves
@@ -29,7 +32,6 @@ __all__ = [
     "TaskBlock",
     "call",
     "checkpoint",
-    "commit",
     "current_task",
     "exit_lock_block",
     "iterate",
@@ -53,8 +55,8 @@ _starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment],
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
-    if type(loop) is CallerLoop:
-        loop._check_process()
+    if type(loop) is TransactionLoop:
+        loop.check_usable()
         return await function(*args, **kwargs)
     if isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
         await wait_started(loop)
@@ -124,34 +126,29 @@ async def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> AsyncGenerator[
             await call(loop, iteration.close)
 
 
-def join(bucket: Bucket, transaction: Transaction, loop: Loop) -> tuple[Bucket, Loop]:
-    """Return *bucket* within *transaction*, which belongs to *loop*, and the loop for that bucket's calls."""
-    if isinstance(loop, NodeLoop) and loop.attachment.is_shared:
-        await_on_asyncio(transaction, loop)
-        loop = CallerLoop(loop)
-    return bucket.within(transaction), loop
+def join(bucket: Bucket, transaction: Transaction, loop: TransactionLoop) -> Bucket:
+    """Return *bucket* within *transaction*, whose calls run through *loop*."""
+    await_on_asyncio(transaction, loop)
+    return bucket.within(transaction)
 
 
-def await_on_asyncio(transaction: Transaction, loop: Loop) -> None:
-    """Run the awaited calls of *transaction*, whose node is remote, on asyncio. Only their queries run in *loop*."""
-    backend: Any = transaction._buffer._backend  # Any: an ``RpcBackend``, or the proxy of an unpickled node
+def await_on_asyncio(transaction: Transaction, loop: TransactionLoop) -> None:
+    """Run the awaited calls of *transaction* in the caller's task. Only their queries may need the node's loop."""
+    if transaction._awaited is not None:
+        return
+    from huton._api.within import AwaitedTransaction  # Most programs that import this module never need it.
+
+    buffer = transaction._buffer
+    locks: defaultdict[asyncio.AbstractEventLoop, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def query_at(query: Query[T], revision: int) -> T:
-        found: T = backend.try_query(query, revision)
-        return await call(loop, backend.query, query, revision) if found is DECLINED else found
+        if (found := loop.try_query(query, revision)) is not DECLINED:
+            return found
+        return await call(loop.node_loop, await_query_at, cast("NodeBackend", buffer._backend), query, revision)
 
-    if transaction._awaited is None:
-        from huton._api.within import AwaitedTransaction  # Most programs that import this module never need it.
-
-        transaction._awaited = AwaitedTransaction(transaction._buffer, asyncio.Lock(), checkpoint, query_at)
-
-
-async def commit(transaction: Transaction, loop: Loop) -> None:
-    """Commit and close *transaction* in the trio thread *loop*."""
-    if isinstance(loop, NodeLoop) and loop.attachment.is_shared:
-        # Its calls run in this thread, so another task could change the writes while the commit reads them.
-        transaction._buffer.end_calls()
-    await call(loop, transaction.__aexit__, None, None, None)
+    transaction._awaited = AwaitedTransaction(
+        buffer, lambda: locks[asyncio.get_running_loop()], checkpoint, query_at, loop.run_sync
+    )
 
 
 def undo_group_cancellation(error: BaseException | None, cancelling: int) -> bool:

@@ -28,11 +28,14 @@ async def change_in(transaction: Any, change: Callable[[Transaction], T]) -> T:
     if not isinstance(transaction, Transaction):
         await_on_asyncio(transaction._inner, transaction._loop)
         transaction = transaction._inner
-    result: T = await transaction._as_awaited().run(_run_drafts, transaction, change)
-    return result
+    outcome: tuple[T] | Exception = await transaction._as_awaited().run(_run_drafts, transaction, change)
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome[0]
 
 
-def _run_drafts(parent: Transaction, change: Callable[[Transaction], T]) -> Steps[T]:
+def _run_drafts(parent: Transaction, change: Callable[[Transaction], T]) -> Steps[tuple[T] | Exception]:
+    """Return the error of *change* instead of raising it, which would pass for an interrupt of the transaction."""
     results: dict[Query[Any], Any] = {}
     while True:
         draft = Draft(parent, results)
@@ -40,9 +43,11 @@ def _run_drafts(parent: Transaction, change: Callable[[Transaction], T]) -> Step
             value = change(draft)
         except _NotFetched as error:
             query = error.query
+        except Exception as error:
+            return error
         else:
             parent._buffer.add_writes(draft._buffer)
-            return value
+            return (value,)
         results[query] = yield from parent._buffer.evaluate_untracked(query)
 
 

@@ -20,8 +20,6 @@ from huton._api.bypass import check_forwarded, current_scope
 from huton._api.collections.access import ViewAccess
 from huton._api.node import Node
 from huton._api.open import open_or_connect
-from huton._api.queues.transaction_queue import TransactionQueue
-from huton._api.transactions import Transaction
 from huton._api.views import View
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from huton._runtime.eventloop.thread_guard import Closed
@@ -37,12 +35,15 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, Transaction, TransactionQueue, View, ViewAccess)
+BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, View, ViewAccess)
 """The classes whose synchronous methods block for a round trip if the node is in another process.
 
-These methods then run in the calling thread, so that they do not block the trio event loop. So do those that only
-change a transaction's buffer.
+These methods then run in the calling thread, so that they do not block the trio event loop.
 """
+
+PINNED_MESSAGE: Final = (
+    "this watch, view, transaction or backup was created before this process was forked: create a new one"
+)
 
 
 class Attachment(Protocol):
@@ -220,16 +221,7 @@ class _PinnedLoop(NodeLoop):
 
     def _check_process(self) -> None:
         if self._process_loop.guard.is_forked:
-            raise WrongProcess(
-                "this watch, view, transaction or backup was created before this process was forked: create a new one"
-            )
-
-
-class CallerLoop(_PinnedLoop):
-    """The loop of a bucket within an asyncio transaction on a remote node, whose methods run in the caller's task.
-
-    The transaction's plain calls run in the caller's thread too, so no two threads change its buffer.
-    """
+            raise WrongProcess(PINNED_MESSAGE)
 
 
 def pin_to_process(loop: Loop) -> Loop:

@@ -80,7 +80,7 @@ def begin_in_caller(loop: Loop, transaction: Transaction) -> bool:
     read_point = getattr(backend, "try_read_point", None)  # A simulated node has no such method.
     if read_point is None or not backend.guard.is_open or backend.held_leases.write_behind.sets:
         return False
-    found = None if _needs_loop(transaction) else read_point()
+    found = None if transaction._buffer.needs_loop else read_point()
     return found is not None and transaction._buffer.try_begin(found, loop.call_soon)
 
 
@@ -88,7 +88,7 @@ def commit_in_caller(loop: Loop, transaction: Transaction) -> bool:
     """Commit and close *transaction*. Return False if the event loop must do that."""
     waiter, buffer = loop.new_waiter(), transaction._buffer
     backend: Any = buffer._backend
-    if _needs_loop(transaction) or (writer := _writer_of(backend)) is None:
+    if buffer.needs_loop or (writer := _writer_of(backend)) is None:
         return False
     blocking: Any = _BlockingBackend(loop, backend, writer, waiter, None)
     try:
@@ -97,11 +97,6 @@ def commit_in_caller(loop: Loop, transaction: Transaction) -> bool:
     finally:
         buffer.close()
     return True
-
-
-def _needs_loop(transaction: Transaction) -> bool:
-    # After its timeout, a call through ``within`` may still be buffering its writes in the event loop.
-    return transaction._awaited is not None or transaction._buffer.needs_loop
 
 
 def _writer_of(backend: Any) -> WriteInbox | ThreadWriter | None:

@@ -12,9 +12,12 @@ from huton._api.arguments import Seconds, check_timeout
 from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
 from huton._api.bridge.single_query import try_in_caller
+from huton._api.bridge.transaction_loop import TransactionLoop
 from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall, run_in_task
+from huton._api.bucket import Bucket
 from huton._api.bypass import check_forwarded, current_scope
 from huton._api.locks import Lock, LockBlock
+from huton._api.transactions import Transaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton.errors import WrongProcess, WrongThread
@@ -22,7 +25,7 @@ from huton.errors import WrongProcess, WrongThread
 if TYPE_CHECKING:
     from huton._api.bridge.deferred_start import DeferredAttachment
 
-__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms"]
+__all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "join", "leadership_terms"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -33,13 +36,15 @@ def call(
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
 
-    The ``SINGLE_COMMAND_METHODS`` and direct reads run in the calling thread instead.
+    The ``SINGLE_COMMAND_METHODS``, direct reads and the calls of a transaction run in the calling thread instead.
 
     Raises:
         TimeoutError: *function* did not return within *timeout* seconds.
         InvalidRequest: *timeout* is invalid.
     """
     timeout = check_timeout(timeout)
+    if type(loop) is TransactionLoop:
+        return loop.run_blocking(timeout, partial(function, *args, **kwargs))
     if current_scope.get() is not None:
         check_forwarded(function)
     if timeout is not None and isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
@@ -64,6 +69,13 @@ def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, No
                 call(loop, None, iteration.close)
             except WrongThread:  # The garbage collector is closing this generator in the trio thread.
                 loop.submit(LoopCall(iteration.close, lambda: None))
+
+
+def join(bucket: Bucket, transaction: Transaction, loop: TransactionLoop) -> Bucket:
+    """Return *bucket* within *transaction*, whose calls run through *loop*."""
+    from huton._api.within import BlockingTransaction  # Most programs that import this module never need it.
+
+    return BlockingTransaction(transaction._buffer, loop.run_sync).join(bucket._backend, bucket._name, bucket._coder)
 
 
 # Locks in threads. A thread can't be cancelled, so it learns of a loss from ``check`` or at the end of its block.

@@ -48,7 +48,18 @@ class Reader(Protocol):
         ...
 
 
-class TransactionBackend(WriteBackend, Protocol):
+class TransactionReader(Protocol):
+    """Answers the queries of a transaction's plain calls."""
+
+    def query_at(self, query: Query[R], revision: int) -> R:
+        """Evaluate *query* without await, on a state that includes all writes up to *revision*.
+
+        The caller must have obtained *revision* from an earlier query.
+        """
+        ...
+
+
+class TransactionBackend(WriteBackend, TransactionReader, Protocol):
     """The part of a ``Backend`` that a transaction needs: queries, and the submission of commands.
 
     To execute a command, pass this object to ``huton._runtime.backend.submit.submit``.
@@ -62,13 +73,6 @@ class TransactionBackend(WriteBackend, Protocol):
         Raises:
             InvalidRequest: *min_revision* is invalid, or the result is too large.
             NoLeader, Overloaded: the read can't be served.
-        """
-        ...
-
-    def query_at(self, query: Query[R], revision: int) -> R:
-        """Evaluate *query* without await, on a state that includes all writes up to *revision*.
-
-        The caller must have obtained *revision* from an earlier query.
         """
         ...
 

@@ -10,7 +10,6 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton._api.bridge.single_command import commit_in_caller
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.cli.agent_process import free_addresses
 from tests.support.waiting import DEADLINE_S
@@ -56,14 +55,6 @@ def test_task_cannot_write_while_another_thread_commits(member, monkeypatch, is_
 
     monkeypatch.setattr(TransactionBuffer, "commit", commit_late)
     asyncio.run(main())
-
-
-def test_thread_commits_in_the_loop_that_may_still_run_a_timed_out_call(member):
-    bucket = member.bucket("timed out")
-    with member.transaction() as transaction:
-        bucket.within(transaction).set("k", b"v")
-        assert not commit_in_caller(transaction._loop, transaction._inner)
-    assert bucket["k"] == b"v"
 
 
 @pytest.mark.parametrize("is_remote", [False, True])

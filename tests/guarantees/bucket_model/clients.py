@@ -5,11 +5,11 @@ from __future__ import annotations
 import inspect
 import itertools
 import json
-import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from math import inf
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import quote
 
 import anyio.lowlevel
@@ -55,19 +55,23 @@ class ThreadClient:
     def run_within(self, transaction: Any, bucket: str, call: Call, *, cancels: bool) -> Any:
         """Run *call* through ``within``. If *cancels*, first cancel it at its first query, then at its second, etc."""
         joined = self.node.bucket(bucket).within(transaction)
-        awaited = getattr(transaction, "_inner", transaction)._awaited
-        query_at = awaited._query_at
         for number in itertools.count(1) if cancels else [0]:
-            awaited._query_at = canceller = Canceller(query_at, number)
-            try:
-                with suppress(Interrupted):
-                    return normalize(call, self.call_with(canceller, lambda: call.on(joined)))
-            finally:
-                awaited._query_at = query_at
+            with suppress(Interrupted):
+                return normalize(call, self.call_cancelled(transaction, number, lambda: call.on(joined)))
         raise AssertionError
 
-    def call_with(self, canceller: Canceller, function: Callable[[], Any]) -> Any:
-        return function()
+    def call_cancelled(self, transaction: Any, number: int, function: Callable[[], Any]) -> Any:
+        """Call *function*, and interrupt it while it waits for the query of *transaction* with this *number*."""
+        ask, numbers = transaction._loop._ask, itertools.count(1)
+
+        def interrupt(*args: Any) -> Any:
+            result = ask(*args)
+            if next(numbers) == number:
+                raise Interrupted
+            return result
+
+        with patch.object(transaction._loop, "_ask", interrupt):
+            return self.call(function)
 
     def transact(self, body: Body, *, retries: bool, **options: Any) -> None:
         def function(transaction):
@@ -90,9 +94,14 @@ class AsyncClient(ThreadClient):
     def call(self, function: Callable[[], Any]) -> Any:
         return self.portal.call(_complete, function)
 
-    def call_with(self, canceller: Canceller, function: Callable[[], Any]) -> Any:
+    def call_cancelled(self, transaction: Any, number: int, function: Callable[[], Any]) -> Any:
+        awaited = getattr(transaction, "_inner", transaction)._awaited
+
         async def run():
-            with anyio.CancelScope() as canceller.scopes[threading.get_ident()]:
+            with (
+                anyio.CancelScope() as scope,
+                patch.object(awaited, "_query_at", Canceller(awaited._query_at, number, scope)),
+            ):
                 return await _complete(function)
             raise Interrupted
 
@@ -122,21 +131,16 @@ async def _complete(function: Callable[[], Any]) -> Any:
 
 @attrs.define
 class Canceller:
-    """Wraps *query_at*, and cancels the caller's scope at the query with this *number*.
-
-    In huton's own thread, which has no such scope, an error takes the place of the cancellation.
-    """
+    """Wraps *query_at*, and cancels *scope* at the query with this *number*."""
 
     query_at: Callable[..., Any]
     number: int
-    scopes: dict[int, anyio.CancelScope] = attrs.Factory(dict)
+    scope: anyio.CancelScope
 
     async def __call__(self, *args: Any) -> Any:
         self.number -= 1
         if self.number == 0:
-            if (scope := self.scopes.get(threading.get_ident())) is None:
-                raise Interrupted
-            scope.cancel()
+            self.scope.cancel()
             await self.query_at(*args)
             await anyio.lowlevel.checkpoint()  # The node may have answered without waiting.
         return await self.query_at(*args)
