@@ -52,6 +52,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.conditions import AtRevision, Condition
 from huton.core.kv.queries import EntryQuery, ValueQuery
 from huton.errors import (
+    CommandFailed,
     HutonError,
     InvalidRequest,
     LockLost,
@@ -63,7 +64,6 @@ from huton.errors import (
     ReadOnly,
     RequestError,
     StorageFull,
-    ValueTooLarge,
     WrongType,
 )
 
@@ -240,7 +240,7 @@ class Computation:
             return data
         try:
             return await self._claim(started, follows_failure=failed is not None)
-        except (StorageFull, ValueTooLarge) as error:
+        except (StorageFull, CommandFailed) as error:
             await self._skip(error)
         except (LockLost, Overloaded, ReadOnly):
             pass  # The caller computes a result only for itself.
@@ -368,7 +368,7 @@ class Computation:
             self._save_error = error
             if isinstance(error, OUTAGE_ERRORS):
                 self._store.note_outage(self._marker)
-        except (InvalidRequest, StorageFull, ValueTooLarge) as error:
+        except (InvalidRequest, StorageFull, CommandFailed) as error:
             await self._skip(error)
 
     async def save_behind(self, data: bytes, report: Callable[[Exception | None], None]) -> None:

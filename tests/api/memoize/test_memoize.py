@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial, wraps
 
+import msgspec
 import pytest
 import trio
 
@@ -386,6 +387,18 @@ def test_a_result_that_is_too_large_is_returned(any_cache, caplog, size: int, si
         any_cache.set_size_limit(None)
     assert key not in any_cache
     assert large.skipped_writes() == caplog.text.count("cannot store a result of f") == 2
+
+
+def test_an_index_on_the_bucket_does_not_break_calls(huton_cluster: SyncCluster, caplog) -> None:
+    row = msgspec.defstruct("Row", [("number", int)])
+    bucket = huton_cluster.bucket("cache", type=row)
+    make = bucket.memoize(ttl=600, name="make")(lambda number: row(number))
+    assert make(1) == row(1)
+
+    bucket.create_index(huton.Index(row, "number"))
+
+    assert [make(1), make(2), make(2)] == [row(1), row(2), row(2)]
+    assert make.skipped_writes() == caplog.text.count("does not fit an index") == 2
 
 
 @pytest.mark.real_time
