@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from huton._lmdb.env import create_environment
+from huton._lmdb.filter import KeyFilter
 from huton._lmdb.state import LmdbState
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory
@@ -24,7 +25,7 @@ def build_state(
     salt: int,
     map_size_bytes: int,
     check_free_space: Callable[[int], None],
-) -> None:
+) -> KeyFilter:
     """Create a synced state directory at *path* that contains *records*. On failure, remove the directory.
 
     Args:
@@ -34,12 +35,16 @@ def build_state(
         salt: the cluster's ``checksum_salt``.
         map_size_bytes: the maximum size of the state.
         check_free_space: raises if the disk has fewer than the given number of bytes free.
+
+    Returns:
+        The filter of the state's keys.
     """
     create_environment(path, map_size_bytes, {})
     try:
         state = LmdbState(path, 0, map_size_bytes)
         try:
             state.set_salt(salt)
+            state.reader.key_filter.clear()
             state.write((), snapshot)
             batch: list[tuple[bytes, bytes]] = []
             size = 0
@@ -57,6 +62,7 @@ def build_state(
     except BaseException:
         files.remove_tree(path)
         raise
+    return state.reader.key_filter
 
 
 def _write_batch(

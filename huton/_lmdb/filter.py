@@ -51,6 +51,10 @@ class KeyFilter:
                     # A position is taken modulo the length, so every earlier key has its bit in the repeated filter.
                     bits *= min(GROWTH_FACTOR, FILTER_BYTES_MAX // len(bits))  # in place
 
+    def clear(self) -> None:
+        """Note that the state is empty, so that the filter is complete without a scrub."""
+        self._bits = self._next_bits = bytearray(FILTER_BYTES_MIN)
+
     def begin_scrub(self, key_count: int) -> None:
         """Start a new filter, for a state with *key_count* keys."""
         self._next_bits = bytearray(min(max(FILTER_BYTES_PER_KEY * key_count, FILTER_BYTES_MIN), FILTER_BYTES_MAX))

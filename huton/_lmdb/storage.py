@@ -194,6 +194,7 @@ class LmdbStorage:
         # state to be complete, and reports a missing record as corruption.
         if records is None:
             self._state.set_salt(salt)
+            self._state.reader.key_filter.clear()
             self._state.write((), bounds.base)
         else:
             # If the process stops before the log refers to this new state, the next start deletes the state.
@@ -206,8 +207,12 @@ class LmdbStorage:
         self, generation: int, salt: int, snapshot: Snapshot, records: Iterable[tuple[bytes, bytes]]
     ) -> LmdbState:
         path, size = self._directory.path / state_directory(generation), self._map_size_bytes
-        build_state(path, snapshot, records, salt=salt, map_size_bytes=size, check_free_space=self._check_free_space)
-        return open_state(path, generation, size, salt)
+        key_filter = build_state(
+            path, snapshot, records, salt=salt, map_size_bytes=size, check_free_space=self._check_free_space
+        )
+        state = open_state(path, generation, size, salt)
+        state.reader.key_filter = key_filter
+        return state
 
     @property
     def log_page_bytes(self) -> int:

@@ -92,6 +92,18 @@ def test_key_filter_has_every_stored_key(disk: LmdbDisk, written: str) -> None:
         storage.state().get(b"00001-new")
 
 
+@pytest.mark.parametrize("records", [None, [(b"restored", b"")]], ids=["empty", "restored"])
+def test_new_state_has_a_key_filter_without_a_scrub(tmp_path: Path, records: list[tuple[bytes, bytes]] | None) -> None:
+    """Otherwise each new key of the first load would need a checked miss."""
+    disk = LmdbDisk(tmp_path / "data")
+    storage = disk.open()
+    storage.save_cluster_info(CLUSTER_INFO, records)
+
+    assert not storage.state().key_filter.may_contain(b"new")
+    assert storage.state().key_filter.may_contain(b"restored") == bool(records)
+    disk.close()
+
+
 @pytest.mark.parametrize("is_scrubbing", [False, True])
 def test_key_filter_grows_with_the_state(disk: LmdbDisk, monkeypatch: pytest.MonkeyPatch, is_scrubbing: bool) -> None:
     """It keeps every key, and still confirms most misses, although no later scrub has sized it."""
