@@ -1,43 +1,66 @@
 """The ``huton`` command. Each subcommand's ``--help`` includes examples.
 
-Subcommands import their dependencies when they run, so that ``huton get`` does not load the storage engine.
+Only the subcommand that runs is imported. It imports slow dependencies when it needs them, so that ``huton get`` and
+``huton --help`` do not load the storage engine.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from collections import UserDict
 from collections.abc import Iterator
+from pkgutil import resolve_name
+from typing import Any, Final
 
 import click
 
 from huton._util.cli_output import OutputCheckedGroup
 from huton._util.security.keys import CLIENT_KEY, CLUSTER_KEY, variable_of
-from huton.cli.commands.agent import agent
-from huton.cli.commands.backup import backup
-from huton.cli.commands.buckets import buckets
-from huton.cli.commands.compact import compact
-from huton.cli.commands.import_export import export, import_
-from huton.cli.commands.keygen import keygen
-from huton.cli.commands.keys import delete, get, scan, set_, stat
-from huton.cli.commands.locks import locks
-from huton.cli.commands.members import members, transfer
-from huton.cli.commands.queues import queues
-from huton.cli.commands.recover import recover
-from huton.cli.commands.restore import restore
-from huton.cli.commands.size_limit import size_limit
-from huton.cli.commands.status import status
-from huton.cli.commands.tasks import tasks
-from huton.cli.commands.ui import ui
-from huton.cli.commands.verify import verify
-from huton.cli.commands.watch import watch
-from huton.cli.commands.worker import worker
 from huton.cli.env_vars import unknown_variable_warnings
 from huton.cli.options import EXIT_OUTPUT_FAILED
+
+SUBCOMMANDS: Final = {
+    "agent": "agent:agent",
+    "backup": "backup:backup",
+    "buckets": "buckets:buckets",
+    "compact": "compact:compact",
+    "delete": "keys:delete",
+    "export": "import_export:export",
+    "get": "keys:get",
+    "import": "import_export:import_",
+    "keygen": "keygen:keygen",
+    "locks": "locks:locks",
+    "members": "members:members",
+    "queues": "queues:queues",
+    "recover": "recover:recover",
+    "restore": "restore:restore",
+    "scan": "keys:scan",
+    "set": "keys:set_",
+    "size-limit": "size_limit:size_limit",
+    "stat": "keys:stat",
+    "status": "status:status",
+    "tasks": "tasks:tasks",
+    "transfer": "members:transfer",
+    "ui": "ui:ui",
+    "verify": "verify:verify",
+    "watch": "watch:watch",
+    "worker": "worker:worker",
+}
+"""The module in ``huton.cli.commands`` that defines each subcommand, and its name there."""
+
+
+class _LazyCommands(UserDict[str, Any]):
+    """Maps names to commands, and imports one that is given as in ``SUBCOMMANDS`` when it is looked up."""
+
+    def __getitem__(self, name: str) -> Any:
+        found = self.data[name]
+        return resolve_name(f"huton.cli.commands.{found}") if isinstance(found, str) else found
 
 
 @click.group(
     cls=OutputCheckedGroup,
+    commands=_LazyCommands(SUBCOMMANDS),
     output_error_code=EXIT_OUTPUT_FAILED,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="""\b
@@ -62,15 +85,22 @@ Exit codes:
   130  interrupted with Ctrl-C""",
 )
 @click.version_option(package_name="huton", prog_name="huton")
-def main() -> None:
+@click.pass_context
+def main(context: click.Context) -> None:
     """A replicated key-value store. Every node holds a full, consistent copy of the data.
 
     'huton agent' runs a node. Most other commands talk to an agent over HTTP (--address), or use a
     data directory on this machine (--data-dir), whether or not a program has it open.
     """
-    known = {*env_var_names(main), variable_of(CLUSTER_KEY), variable_of(CLIENT_KEY)}
-    for warning in unknown_variable_warnings(os.environ, known):
-        click.echo(f"Warning: {warning}", err=True)
+    # Only a variable that this subcommand does not read is a reason to import the others.
+    if _variable_warnings(main.commands[str(context.invoked_subcommand)]):
+        for warning in _variable_warnings(main):
+            click.echo(f"Warning: {warning}", err=True)
+
+
+def _variable_warnings(command: click.Command) -> list[str]:
+    known = {*env_var_names(command), variable_of(CLUSTER_KEY), variable_of(CLIENT_KEY)}
+    return list(unknown_variable_warnings(os.environ, known))
 
 
 def env_var_names(command: click.Command) -> Iterator[str]:
@@ -98,10 +128,3 @@ def demo(once: bool) -> None:
     from huton.cli.demo.tour import run_demo  # only this command needs it
 
     sys.exit(run_demo(once=once))
-
-
-for command in (
-    *(agent, keygen, status, get, stat, set_, delete, scan, watch, buckets, size_limit),
-    *(import_, export, backup, restore, recover, locks, queues, tasks, members, transfer, verify, compact, ui, worker),
-):
-    main.add_command(command)

@@ -88,6 +88,19 @@ def test_main_help_lists_commands_and_exit_codes() -> None:
     assert [int(code) for code in re.findall(r"^ +(\d)  ", text, re.MULTILINE)] == [0, 1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
+def test_a_command_imports_no_other_command() -> None:
+    """The warning about unknown variables needs the others only if there is one that this command does not read."""
+    program = (
+        "import sys; from huton.cli import main; main(['get', '--help'], standalone_mode=False); "
+        "print([name for name in sys.modules if name.startswith(('huton.cli.commands.', 'msgspec', 'trio'))])"
+    )
+    environment = {**os.environ, "HUTON_HTTP": "127.0.0.1:1"}
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, env=environment)
+
+    assert result.stdout.endswith("['huton.cli.commands.keys']\n")
+
+
 def test_every_agent_option_has_env_variable() -> None:
     """Each option of the agent can also be set by a HUTON_* variable."""
     options = [parameter for parameter in main.commands["agent"].params if isinstance(parameter, click.Option)]
