@@ -217,3 +217,16 @@ def test_lookups_and_conflicts_match_the_model(seed):
             run.forge_cursor()
 
     assert len(+run.seen) == 5, run.seen
+
+
+def test_a_lookup_sees_a_row_that_replaces_a_collection():
+    bucket, index, row = new_bucket(Row), INDEXES["floor",], Row("a", 1, None, 0)
+    run_now(bucket.create_index(index))
+    transaction = run_now(Transaction(bucket._backend).__aenter__())
+    own = transaction.bucket("b", type=Row, key_type=str)
+
+    own.as_deque("key").append(row)
+    own["key"] = row
+
+    assert [entry.value for entry in own.find(index, 1)] == [row]
+    run_now(transaction.__aexit__(None, None, None))
