@@ -298,13 +298,16 @@ def test_a_lookup_accepts_equal_values_of_other_types():
     assert found(bucket, index, Color.BLUE, NOON.astimezone(timezone(timedelta(hours=-3))), Level.LOW) == ["key"]
 
 
-def test_a_cursor_of_another_index_is_refused():
+def test_a_cursor_of_another_index_or_of_a_scan_is_refused():
     bucket, index = indexed(Event, "name")
     run_now(bucket.create_index(other := huton.Index(Event, "at")))
     run_now(bucket.set_many(dict.fromkeys("ab", Event("a", NOON))))
 
+    for page in (run_now(bucket.find(other, limit=1)), run_now(bucket.scan(limit=1))):
+        with pytest.raises(huton.InvalidRequest, match="cursor"):
+            found(bucket, index, after=page.cursor)
     with pytest.raises(huton.InvalidRequest, match="cursor"):
-        found(bucket, index, after=run_now(bucket.find(other, limit=1)).cursor)
+        run_now(bucket.scan(after=run_now(bucket.find(index, limit=1)).cursor))
 
 
 def test_each_call_refuses_what_is_not_an_index():
