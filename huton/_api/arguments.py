@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.address import Address
@@ -50,10 +50,10 @@ V = TypeVar("V")
 Key = str | bytes
 """A key or key prefix. A str is encoded as UTF-8."""
 
-Prefix = Key | tuple[object, ...]
+Prefix: TypeAlias = Key | tuple[object, ...]
 """The beginning of a key. For a bucket whose keys are tuples, it is a tuple of their first parts."""
 
-Bound = K | Prefix | None
+Bound: TypeAlias = K | Prefix | None
 """The start or stop of a range: a key of the type ``K``, its beginning, or None if the range is open."""
 
 Items = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]

@@ -24,7 +24,7 @@ import attrs
 
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
-from huton._api.codecs import NO_CODEC, Coder, UnpickledType, coder_arguments, make_coder
+from huton._api.codecs import NO_CODEC, Coder, TupleCoder, UnpickledType, coder_arguments, make_coder
 from huton._api.coded_bucket import CodedBucket, CodedBucketView, CodedTransactionBucket
 from huton._api.collections.access import TransactionAccess, ViewAccess
 from huton._api.collections.deques import StoredDeque
@@ -42,7 +42,6 @@ from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.subscriptions import Subscription
 from huton._api.transaction_bucket import TransactionBucket
 from huton._api.transactions import Transaction
-from huton._api.tuple_keys import TupleCoder
 from huton._api.views import View
 from huton._api.watch import Watch
 from huton._runtime.backend.interface import NodeBackend

@@ -68,8 +68,6 @@ def load_coder(codec: object, value_type: object, key_type: object) -> Coder[Any
     """Call ``make_coder``, without importing the rest of the API."""
     if value_type is not None:
         import_late("huton._api.typed_codec")
-    if key_type is not None and key_type is not str and key_type is not bytes:
-        import_late("huton._api.tuple_keys")
     return _import_make_coder()(codec, value_type, key_type)
 
 

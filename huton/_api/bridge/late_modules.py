@@ -10,7 +10,6 @@ from typing import Final
 
 CLIENT_MODULES: Final = (
     "huton._api.memoize.decorator",
-    "huton._api.tuple_keys",
     "huton._api.typed_codec",
     "huton._api.within",
     "huton._runtime.backend.remote.open",

@@ -260,7 +260,7 @@ def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> No
     code = (
         "import typing, huton.sync\n"
         "print(typing.get_type_hints(huton.sync.Node.status)['return'].__name__)\n"
-        "print(huton.sync.CodedBucket[int].__args__)\n"
+        "print(huton.sync.CodedBucket[int].__args__[:2])\n"
         "print(huton.sync.Closed.__name__, hasattr(huton.sync, 'nothing'))"
     )
 
