@@ -1,14 +1,14 @@
 """Check unfinished runs against the current code, for ``huton tasks replay``.
 
-A *dry run* replays a workflow with its real context. It calls no hook and no step, and each branch ends at its first
-step that is not saved. The code between the steps does run.
+A *dry run* replays a workflow with its real context. It calls no step, and each branch ends at its first step that is
+not saved. The code between the steps does run. Of the hooks, only those of ``around`` do, as before any replay.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
@@ -24,9 +24,11 @@ from huton.tasks._calls.loops import start_alone
 from huton.tasks._calls.runtimes import BLOCKING, AsyncRuntime, Runtime, complete, start_thread
 from huton.tasks._worker.registered import RegisteredTasks, current_run
 from huton.tasks._workflows.history import History
+from huton.tasks._workflows.steps import BaseContext
 from huton.tasks.app import Tasks
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import Retry
+from huton.tasks.hooks import Hook, split
 from huton.tasks.task import Task
 
 PAGE_RUNS: Final = 500
@@ -99,25 +101,31 @@ class Replayer:
                 return None
             if self._application.queue_of(call) is None:
                 return Finding(name, "broken", reason="the task is unknown, so workers would postpone the run")
-            task = self._application._task_of(call)
-            args, kwargs = task._parameters.load(call.args, call.kwargs)
-            if not task.is_workflow:
-                return Finding(name, "same")
-            token = huton.JobToken(state.queue.encode(), state.fence, state.job)
-            attempt = _DryAttempt(self._connection, run_id, token, _silent, name=name, new_steps=[])
-            attempt.tries_left, attempt.is_strict = state.tries - 1, task.options.strict
-            attempt.run, attempt.is_guarded = current_run(attempt, call, state), bool(state.guarded)
-            return self._replay(task, attempt, state, history, lambda it: task.function(it, *args, **kwargs))
+            return self._replay(run_id, call, state, history, split(self._connection.hooks.around, True)[1])
         except (huton.InvalidRequest, KeyError, ValueError) as error:  # A value does not fit, or a record is damaged.
             return Finding(name, "broken", reason=_describe(error))
 
-    def _replay(
-        self, task: Task[..., Any], attempt: Attempt, state: State, history: History, workflow: Callable[[Any], Any]
-    ) -> Finding:
+    def _replay(self, run_id: str, call: Call, state: State, history: History, hooks: Sequence[Hook]) -> Finding:
+        task = self._application._task_of(call)
+        args, kwargs = task._parameters.load(call.args, call.kwargs)
+        if not task.is_workflow:
+            return Finding(call.path, "same")
+        token = huton.JobToken(state.queue.encode(), state.fence, state.job)
+        attempt = _DryAttempt(self._connection, run_id, token, _silent, name=call.path, new_steps=[])
+        attempt.tries_left, attempt.is_strict = state.tries - 1, task.options.strict
+        attempt.run, attempt.is_guarded = current_run(attempt, call, state), bool(state.guarded)
         context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
-        ending = copy_context().run(self._call, task, attempt, partial(context._run, workflow))
-        if ending is None:
+        body = partial(context._run, lambda it: task.function(it, *args, **kwargs), hooks)
+        if (ending := copy_context().run(self._call, task, attempt, body)) is None:
             return Finding(task.name, "unchecked", (task.name,), f"its replay takes more than {self._timeout:g} s")
+        if hooks and context._hooks is None and (error := ending.exception()):  # It may need a worker, or a write.
+            bare = self._replay(run_id, call, state, history, ())
+            reason = f"a hook raises {_describe(error)}. Without hooks: {bare.verdict} {bare.reason}".rstrip()
+            return Finding(task.name, "unchecked", (task.name,) if bare.verdict == "broken" else bare.names, reason)
+        return self._judge(task, context, state, ending)
+
+    def _judge(self, task: Task[..., Any], context: BaseContext, state: State, ending: Future[Any]) -> Finding:
+        attempt, history = context._attempt, context._history
         unreached, new = _unreached(context, state, history), attempt.new_steps
         if attempt.refusal is not None:
             if context._path.may_need_hook and self._connection.hooks.on_enqueue:
@@ -143,9 +151,9 @@ class Replayer:
         is_misfit = isinstance(error, huton.InvalidRequest) and (
             error not in attempt.final_errors or bool(attempt.causes(error))
         )
-        if is_misfit or not (self._connection.hooks.on_start or self._connection.hooks.around):
+        if is_misfit or not self._connection.hooks.on_start:
             return Finding(task, "broken", reason=_describe(error))
-        return Finding(task, "unchecked", (task,), f"without its hooks, it raises {_describe(error)}")
+        return Finding(task, "unchecked", (task,), f"without the hooks of on_start, it raises {_describe(error)}")
 
     def _call(self, task: Task[..., Any], attempt: Attempt, body: Callable[[], Any]) -> Future[Any] | None:
         """Return the outcome of *body*, or None if it takes too long."""
@@ -159,7 +167,7 @@ class Replayer:
         return future if has_ended else None
 
 
-def _difference(task: str, context: Context | AsyncContext, state: State, unreached: list[str]) -> Finding:
+def _difference(task: str, context: BaseContext, state: State, unreached: list[str]) -> Finding:
     """Return the finding for a replay that has neither failed nor stopped."""
     attempt, new = context._attempt, context._attempt.new_steps
     if context._blocks.held_up and not new:
@@ -173,7 +181,7 @@ def _difference(task: str, context: Context | AsyncContext, state: State, unreac
     return Finding(task, "new step" if new else "unused records", tuple(new or unreached))
 
 
-def _with_unread(finding: Finding, context: Context | AsyncContext, history: History) -> Finding:
+def _with_unread(finding: Finding, context: BaseContext, history: History) -> Finding:
     """Correct the *finding* of a waiting run for the stored values that it has yet to read.
 
     Nothing tells whether the workflow will read a child's result, and only the wait for an event declares its type.
@@ -197,7 +205,7 @@ def _awaited(state: State) -> str | None:
     return wait[1] if wait and wait[0] in ("sleep", "event", "result") and not is_timeout(wait[1]) else None
 
 
-def _unreached(context: Context | AsyncContext, state: State, history: History) -> list[str]:
+def _unreached(context: BaseContext, state: State, history: History) -> list[str]:
     """Return the names of the steps, waits and timeouts that earlier replays have reached, but not this one."""
     attempt, names = context._attempt, []
     reached = {*context._used, *context._enqueues.repeated, *(name for _, name in attempt.waits)}

@@ -139,7 +139,7 @@ class StepHooks:
         self._outside: Final = copy_context()
         self._body = self._outside
 
-    async def prepare_body(self) -> None:
+    async def prepare_body(self) -> StepHooks:
         """Enter and leave the hooks, and give the caller the context variables as they were at the ``yield``."""
         context, attempt = self._outside.copy(), self._attempt
         context.run(running_step.set, "")  # What a hook enqueues is no step of the workflow.
@@ -155,6 +155,7 @@ class StepHooks:
         for variable, value in context_changes(before, inside):
             variable.set(value)
         self._body = copy_context()
+        return self
 
     def around(self, function: Callable[[], Any], *, may_await: bool) -> HookedStep:
         """Return the step whose tries each call *function* within the hooks."""

@@ -11,9 +11,12 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     enqueue         ``Task.aenqueue``
     sleep, hop      ``context.sleep``, or some calls of ``asyncio.sleep(0)``
     progress        ``Tasks.aprogress``
-    native          a timer, thread, socket or trio call outside a step
+    native          a timer, thread, socket or trio call outside a step, or ``asyncio.wait`` over futures of ``gather``
+    overdue         a block that expires while it awaits its child workflows, in one of the ways of ``COLLECTORS``
     seq, group      children in turn, or in a task group
     gather, join    children in ``asyncio.gather`` or ``context.gather``
+    nested          children in ``asyncio.gather``, each within a further one, which may be shielded
+    saga            children beside a step that fails, in one of the ways of ``COLLECTORS``; then a compensation
     locked          children in a task group, which share one lock
     set, completed  children in the order of the set from ``asyncio.wait``, or in that of ``asyncio.as_completed``
     block           a child within ``context.timeout``
@@ -37,6 +40,8 @@ order in which all its calls have ended. The promises:
 - A run stops if it has reached a native call. Every other run succeeds, except that a strict one may stop. After a
   warning, a run may also fail because it has asked for the result of a step that an earlier replay cancelled.
 - No step runs again after it has returned.
+- A compensation begins after the steps that the other branches of its saga were running at the failure.
+- The step after an expired block finds the children cancelled that the block was waiting for.
 - A program without late or raced writes gets no warning, and stops only at a native call.
 """
 
@@ -48,7 +53,7 @@ import logging
 import sys
 import time
 from collections import Counter, defaultdict
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from random import Random
@@ -63,10 +68,14 @@ from tests.tasks.in_memory import open_memory
 from tests.tasks.simulated import start_worker_on
 
 WORKERS = ("threads", "asyncio", "trio")
-LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected", "progress")
+LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected", "progress", "overdue")
 CROWDED_LEAVES = ("step", "plain", "sleep", "hop", "progress")
 WRITES = ("transact", "start", "enqueue")
-PARENTS = ("seq", "group", "gather", "join", "locked", "set", "completed", "block", "block", "wait", "wait on")
+PARENTS = (
+    *("seq", "group", "gather", "join", "nested", "saga", "saga", "locked"),
+    *("set", "completed", "block", "block", "wait", "wait on"),
+)
+COLLECTORS = ("gather", "join", "group", "group body", "set", "completed", "in turn")
 RACES = ("late", "raced")
 VERDICTS = ("same", "refused", "warned", "stopped")
 
@@ -75,6 +84,7 @@ NATIVE_CALLS = (
     lambda: asyncio.to_thread(int),
     lambda: asyncio.get_running_loop().getaddrinfo("localhost", 0),
     trio.lowlevel.cancel_shielded_checkpoint,
+    lambda: asyncio.wait([asyncio.gather(asyncio.sleep(0)) for _ in range(2)]),
 )
 
 SEEDS_PER_CLUSTER = 10
@@ -88,6 +98,10 @@ def generate(random, depth, leaves, numbers):
     size = 1 if kind in ("block", "wait on") else 2
     children = [generate(random, random.randrange(depth), leaves, numbers) for _ in range(size)]
     return kind, name, random.choice((0.25, 0.8, 6)), children
+
+
+def names_in(node):
+    return {node[1]}.union(*map(names_in, node[3]))
 
 
 def generate_episodes(random):
@@ -109,6 +123,8 @@ class Program:
     tasks: object = None
     has_native_call: bool = False
     ended: list = attrs.Factory(list)
+    running: set = attrs.Factory(set)
+    faults: list = attrs.Factory(list)
     calls: Counter = attrs.Factory(Counter)
     returns: Counter = attrs.Factory(Counter)
     paths: defaultdict = attrs.Factory(lambda: defaultdict(set))
@@ -205,6 +221,17 @@ class Program:
             return [await evaluate(each) for each in children]
         if kind in ("gather", "join"):
             return list(await (asyncio if kind == "gather" else context).gather(*map(evaluate, children)))
+        if kind == "nested":
+            inner = [asyncio.gather(evaluate(each)) for each in children]
+            if int(name) % 2:
+                return await asyncio.gather(*inner)
+            try:
+                return await asyncio.gather(*map(asyncio.shield, inner))
+            finally:
+                for each in inner:
+                    each.cancel()
+        if kind == "saga":
+            return await self.saga(context, node)
         if kind == "group":
             return await self.group(evaluate, children)
         if kind == "locked":
@@ -216,6 +243,80 @@ class Program:
             result = await evaluate(children[0])
         return await self.commit(context, name, result)
 
+    async def collect(self, context, name, functions, tasks):
+        """Await *functions* concurrently, until one fails. The caller must end the *tasks* that this leaves."""
+        collector = Random(f"{name} {self.tree}").choice(COLLECTORS)
+        if collector == "join":
+            await context.gather(*[each() for each in functions])
+        elif collector == "group":
+            await self.group(lambda each: each(), functions)
+        elif collector == "group body":
+            async with asyncio.TaskGroup() as group:
+                for each in functions[1:]:
+                    group.create_task(each())
+                await functions[0]()
+        else:
+            tasks += [asyncio.create_task(each()) for each in functions]
+            if collector == "gather":
+                await asyncio.gather(*tasks)
+            elif collector == "set":
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+            for each in asyncio.as_completed(tasks) if collector == "completed" else tasks:
+                await each
+
+    async def saga(self, context, node):
+        _, name, seconds, children = node
+        tasks, running = [], set()
+
+        async def fail():
+            await self.sleep(seconds / 8)
+            raise LookupError(name)
+
+        def undo():
+            self.faults += [f"undid the running step {each}" for each in running & self.running]
+
+        branches = [partial(context.step, name, fail), *[partial(self.evaluate, context, each) for each in children]]
+        try:
+            try:
+                await self.collect(context, name, branches, tasks)
+            except* StepFailed:
+                running |= self.running & names_in(node)
+            await context.step(f"{name} undo", undo)
+            await asyncio.gather(*tasks, return_exceptions=True)
+        finally:
+            for each in tasks:
+                each.cancel()
+        return name
+
+    async def overdue(self, context, name, seconds):
+        tasks, awaited = [], []
+
+        async def result(child):
+            awaited.append(child.id)
+            await context.result(child)
+
+        def look():
+            statuses = [self.tasks.run(each).info().status for each in awaited]
+            self.faults += [f"left a child of {name} {each}" for each in statuses if each != "cancelled"]
+
+        try:
+            with suppress(TimeoutError), context.timeout(name, seconds):
+                children = [await context.start(f"{name}{each}", self.tasks.registered["endless"]) for each in "ab"]
+                await self.collect(context, name, [partial(result, each) for each in children], tasks)
+            await context.step(f"{name} look", look)
+            await asyncio.gather(*tasks, return_exceptions=True)
+        finally:
+            for each in tasks:
+                each.cancel()
+
+    @contextmanager
+    def run_step(self, name):
+        self.running.add(name)
+        try:
+            yield
+        finally:
+            self.running.discard(name)
+
     async def locked(self, lock, evaluate, node):
         async with lock:
             return await evaluate(node)
@@ -223,18 +324,22 @@ class Program:
     async def call(self, context, kind, name, seconds):
         async def step():
             self.calls[name] += 1
-            await self.sleep(seconds)
+            with self.run_step(name):
+                await self.sleep(seconds)
             if kind == "retried" and self.calls[name] == 1:
                 raise ConnectionError(name)
             self.returns[name] += 1
             return object() if kind == "rejected" else None
 
         def plain():
-            time.sleep(seconds)
+            with self.run_step(name):
+                time.sleep(seconds)
             self.returns[name] += 1
 
         if kind == "sleep":
             await context.sleep(name, seconds)
+        elif kind == "overdue":
+            await self.overdue(context, name, seconds)
         elif kind == "hop":
             for _ in range(int(seconds * 20)):
                 await asyncio.sleep(0)
@@ -295,6 +400,8 @@ class Program:
         paths = [each for name, each in self.paths.items() if not (self.has_native_call and "episode" in name)]
         if any(len(each) > 1 for each in paths) and (self.is_strict or not info.warnings):
             return f"took two paths: {dict(self.paths)}"
+        if self.faults:
+            return self.faults[0]
         if max(self.returns.values(), default=0) > 1:
             return f"repeated a step: {self.returns}"
         lacks_result = info.status == "failed" and "an earlier replay cancelled it" in info.errors[-1]
@@ -302,7 +409,8 @@ class Program:
             return f"is {info.status}: {info.errors[-1:]}"
         alarm = info.errors[-1] if is_stopped else "".join(info.warnings)
         if self.has_native_call:
-            return "refused" if is_stopped and "outside a step" in alarm else f"ignored a native call: {alarm}"
+            is_refused = is_stopped and "has the corrected code" in alarm
+            return "refused" if is_refused else f"ignored a native call: {alarm}"
         if alarm and not any(kind in RACES for kind, _, _ in self.episodes):
             return f"raised a false alarm: {alarm}"
         if is_stopped and not self.is_strict:
@@ -318,6 +426,7 @@ def check(seeds, *, in_memory=False, program_of=Program.of):
     """Return the verdict for each of *seeds*, which must share a kind of worker. In memory, pass one at a time."""
     tasks = Tasks("unused")
     tasks.task(lambda name: None, name="child")
+    tasks.workflow(lambda context: context.event("never"), name="endless")
     programs = {seed: attrs.evolve(program_of(seed), tasks=tasks) for seed in seeds}
 
     async def flow(context, seed: int):

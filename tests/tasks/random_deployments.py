@@ -11,6 +11,8 @@ deploys an edit, and runs a worker. The model checks that:
 - a stopped run finishes after a rollback;
 - no block expires at an added or renamed wait, or among added steps, before a wait that has returned.
 
+In some seeds, the body reads a context variable that a plain or an async ``around`` hook sets.
+
 Some seeds of ``play`` are strict. They keep only the deployments that the dry run passes, and then never stop.
 """
 
@@ -23,6 +25,7 @@ import logging
 import time
 from collections import Counter
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import make_dataclass
 from random import Random
 
@@ -51,6 +54,21 @@ EDITS = (
     "reorder branches",
 )
 ROUNDS = 6
+
+tenant = ContextVar("tenant", default="nobody")
+
+
+def set_tenant(_run):
+    token = tenant.set("acme")
+    try:
+        yield
+    finally:
+        tenant.reset(token)
+
+
+async def aset_tenant(run):
+    with contextmanager(set_tenant)(run):
+        yield
 
 
 @attrs.define(eq=False)
@@ -160,16 +178,15 @@ def source(program, style):
             return inner
         return block(f"with suppress(TimeoutError), context.timeout({name!r}, {part.seconds})", inner)
 
-    return "\n".join(
-        block(f"{define} flow(context, order: Order)", [*write(program.root), f"{wait}context.event('end')"])
-    )
+    lines = [f"{wait}context.step(tenant.get(), int)", *write(program.root), f"{wait}context.event('end')"]
+    return "\n".join(block(f"{define} flow(context, order: Order)", lines))
 
 
 class World:
     """Deploys programs, and records what they see and do."""
 
-    def __init__(self, style, *, is_strict=False):
-        self.is_strict = is_strict
+    def __init__(self, style, *, is_strict=False, hook=None):
+        self.is_strict, self.hook = is_strict, hook
         self.style, self.endings, self.effects, self.log = style, {}, Counter(), []
         self.seen, self.skipped = [], set()
 
@@ -192,13 +209,15 @@ class World:
 
     def deploy(self, program):
         tasks = Tasks("unused")
+        if self.hook is not None:
+            tasks.around(self.hook)
         order = make_dataclass("Order", [("name", str), *[(each, int, 0) for each in program.fields]])
 
         def notify(order):
             self.act(order.name)
 
         notify.__annotations__["order"] = order
-        names = {"suppress": suppress, "concurrently": concurrently, "Order": order}
+        names = {"suppress": suppress, "concurrently": concurrently, "Order": order, "tenant": tenant}
         names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify, name="notify")}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
@@ -311,7 +330,10 @@ def play_in_block(random, world):
 
 def check_seed(seed, scenario=play, *, in_memory=False):
     """Return the number of deployments by their verdict, and by whether they have stopped the run."""
-    world = World(STYLES[seed % len(STYLES)], is_strict=scenario is play and seed % 3 == 2)
+    style = STYLES[seed % len(STYLES)]
+    is_plain = style == "plain" or in_memory  # In memory, the thread of a step cannot wait for the event loop.
+    hook = {0: set_tenant, 1: set_tenant if is_plain else aset_tenant}.get(seed % 5)
+    world = World(style, is_strict=scenario is play and seed % 3 == 2, hook=hook)
     try:
         if in_memory:
             with open_memory():

@@ -35,7 +35,6 @@ from functools import partial
 from itertools import accumulate
 from math import inf
 from random import Random
-from types import SimpleNamespace
 from unittest import mock
 
 import attrs
@@ -134,7 +133,7 @@ async def resolved(value):
 
 async def concurrently(*functions):
     """Run *functions* as the branches of a workflow. The first error cancels the others."""
-    await AsyncContext.gather(SimpleNamespace(_branches=None), *[function() for function in functions])
+    await AsyncContext.gather(None, *[function() for function in functions])
 
 
 class Interpreter:

@@ -50,7 +50,8 @@ MISTAKES = {
     "timeout": (lambda: within(asyncio.timeout(9)), "context.timeout"),
     "wait_for": (lambda: asyncio.wait_for(asyncio.Future(), 9), "context.timeout"),
     "thread": (lambda: asyncio.to_thread(int), "runs it in a thread"),
-    "wrapped thread": (lambda: asyncio.wrap_future(Future()), "runs it in a thread"),
+    "wrapped thread": (lambda: asyncio.wrap_future(Future()), "into a step"),
+    "wait for gather": (lambda: asyncio.wait([asyncio.gather(asyncio.sleep(0))]), "create_task(context.gather"),
     "socket": (lambda: asyncio.open_connection("127.0.0.1", 0), "loop.create_connection"),
     "nursery": (lambda: within(trio.open_nursery()), "context.gather"),
     "trio sleep": (partial(trio.sleep, 1), "context.sleep"),
@@ -290,6 +291,49 @@ def test_a_compensation_follows_the_running_steps_of_a_failed_gather(tasks, styl
     work(tasks, style)
 
     assert (run.result(0), effects) == (None, ["other", "booked", "undone"])
+
+
+@pytest.mark.parametrize("place", ["branch", "around branch", "new task", "caller", "after error in group"])
+@in_memory
+def test_a_compensation_follows_a_running_step_wherever_it_is(tasks, place):
+    effects = []
+
+    def charge():
+        time.sleep(2)
+        effects.append("charged")
+
+    async def flow(context):
+        refund = partial(context.step, "refund", effects.append, "refunded")
+
+        async def pay():
+            try:
+                call = context.step("charge", charge)
+                await (asyncio.gather(call) if place == "around branch" else call)
+            except asyncio.CancelledError:
+                if place.endswith("branch"):
+                    await refund()
+                raise
+
+        async def attempt():
+            try:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(pay())
+                    await context.step("pause", time.sleep, 1)
+                    if place == "after error in group":
+                        raise LookupError
+                    group.create_task(context.step("car", int, "x"))
+            except* (StepFailed, LookupError):
+                pass
+
+        await (asyncio.create_task(attempt()) if place == "caller" else attempt())
+        if not place.endswith("branch"):
+            await (asyncio.create_task(refund()) if place == "new task" else refund())
+        await context.sleep("replay", 0)
+
+    run = declare(tasks, "asyncio", flow).enqueue()
+    work(tasks, "asyncio")
+
+    assert (run.result(0), effects) == (None, ["charged", "refunded"])
 
 
 @async_styles

@@ -15,7 +15,7 @@ from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently
-from tests.tasks.simulated import in_memory_and_simulated, simulated, work
+from tests.tasks.simulated import in_memory, in_memory_and_simulated, simulated, work
 
 slow = pytest.mark.slow
 
@@ -168,6 +168,29 @@ def test_a_dry_run_leaves_an_unread_event_unchecked(tasks):
 
     assert [(each.verdict, each.names) for each in findings] == [("unchecked", ()), ("same", ())]
     assert "the event 'amount'" in findings[0].reason
+
+
+@pytest.mark.parametrize(("name", "names"), [("welcome", ()), ("renamed", ("flow",))])
+@in_memory
+def test_a_dry_run_does_without_a_hook_that_fails_outside_a_worker(tasks, name, names):
+    session = {"step": "welcome", "open": True}
+
+    @tasks.around
+    def connect(_run):
+        yield session["open"]
+
+    @tasks.workflow(name="flow")
+    def flow(context):
+        context.step(session["step"], int)
+        context.event("confirmed")
+
+    run = flow.enqueue()
+    tasks.work(burst=True)
+    session = {"step": name}
+    finding = Replayer(tasks, ASYNCIO, 60).check(run.id)
+
+    assert (finding.verdict, finding.names) == ("unchecked", names)
+    assert "a hook raises KeyError" in finding.reason
 
 
 @pytest.mark.parametrize(("has_hook", "verdict"), [(True, "unchecked"), (False, "broken")])

@@ -451,7 +451,8 @@ def test_a_path_check_lists_a_cancelled_call_unless_only_this_replay_has_cancell
     is_dropped = is_saved and cause in ("none", "earlier", "itself")
 
     assert check.skipped(None) == ("call" if is_dropped else None)
-    assert path_check(run).is_abandoned("call") == (not is_dropped and cause != "the end of the try")
+    (later := path_check(run)).check_abandoned("call")
+    assert (later.warning is not None) == (not is_dropped and cause != "the end of the try")
 
 
 @pytest.mark.parametrize(("next_step", "settled"), [("own", 3), ("cleanup", 1), ("of another task", 1)])

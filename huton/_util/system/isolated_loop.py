@@ -8,14 +8,15 @@ locks.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import sys
 import threading
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
+from itertools import count, pairwise
 from queue import SimpleQueue
 from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
 
@@ -42,13 +43,14 @@ def is_isolated() -> bool:
     return isinstance(running_loop(), IsolatedLoop)
 
 
-class IsolatedLoop(asyncio.AbstractEventLoop):
+class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
     """A subclass says what follows a *misuse*, which is the name of a method that this loop lacks, or one of these.
 
     - "foreign loop": a task awaits a future of another loop, or another thread completes a future of this one.
     - "foreign await": a task awaits something that is no part of asyncio.
     - "polling": see ``CALLBACKS_MAX``.
     - "as_completed": that function has got coroutines, which it starts in the order of their addresses.
+    - "unnumbered": ``asyncio.wait`` or the like has got a future that is neither a task nor from ``create_future``.
 
     Attributes:
         interruption: unwinds a task without looking like a cancellation.
@@ -62,8 +64,10 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
     def __init__(self) -> None:
         self.ending: type[BaseException] | None = None
         self._tasks: Final[dict[asyncio.Task[Any], None]] = {}
-        self._task_numbers: Final = itertools.count()
-        self._future_numbers: Final = itertools.count()
+        self._next_task_number = 0
+        self._future_numbers: Final = count()
+        self._watchers: Final[dict[int, object]] = {}  # By id, the callbacks that have got a future without a number.
+        self._watches_unnumbered = False  # Whether one of those is running.
         self._ready: Final[deque[tuple[asyncio.Handle, Context, Callable[..., object], tuple[Any, ...]]]] = deque()
         self._to_loop: Final[SimpleQueue[Future[Any] | None]] = SimpleQueue()
         self._to_host: Final[SimpleQueue[Callable[[], Awaitable[Any]] | BaseException | None]] = SimpleQueue()
@@ -71,25 +75,25 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
 
     # ------------------------------------------------------------------ for a subclass
 
+    @abstractmethod
     def on_misuse(self, misuse: str) -> None:
         """Note *misuse*, in any thread. This must raise nothing."""
-        raise NotImplementedError
 
+    @abstractmethod
     def on_error(self, error: BaseException) -> None:
         """Note that *error* is ending a task."""
-        raise NotImplementedError
 
+    @abstractmethod
     def on_rest(self) -> bool:
         """Schedule further callbacks, or return False to end ``run``."""
-        raise NotImplementedError
 
+    @abstractmethod
     def is_halted(self) -> bool:
         """Return whether no callback may run before ``end``."""
-        raise NotImplementedError
 
+    @abstractmethod
     def refuse(self, misuse: str) -> NoReturn:
         """Note *misuse*, and unwind the calling task."""
-        raise NotImplementedError
 
     # ------------------------------------------------------------------ in the host
 
@@ -127,6 +131,11 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
         """Whether the loop would be at rest if the calling task waited."""
         return not self._ready and (task := asyncio.current_task()) is not None and not task.cancelling()
 
+    @property
+    def branch(self) -> Branch:
+        """The calling task."""
+        return cast("Branch", asyncio.current_task(self))
+
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks stand still, so its duration changes no order."""
         if self.ending is None:
@@ -137,24 +146,29 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
         raise self.interruption
 
     def _serve(self, main: Coroutine[Any, Any, T], task: Future[asyncio.Task[T]]) -> None:
-        asyncio._set_running_loop(self)  # asyncio exports this for custom loops, and has no other way to run one.
+        # asyncio exports this for the authors of event loops. Only its own loops, which have a clock and sockets, can
+        # become the running loop without it.
+        asyncio._set_running_loop(self)
         sys.set_asyncgen_hooks(None, self._close_generator)
         try:
             task.set_result(self.create_task(main))
             self._to_loop.get()
             while not self._is_ending():
-                self._run_callbacks(lambda: self._is_ending() or self.is_halted())
-                if not self._is_ending() and not self.on_rest():
-                    self._to_host.put(None)
+                failure = None
+                try:
+                    self._run_callbacks(lambda: self._is_ending() or self.is_halted())
+                    if self._is_ending() or self.on_rest():
+                        continue
+                except BaseException as error:
+                    failure = error
+                if not self._is_ending():
+                    self._to_host.put(failure)
                     self._to_loop.get()
             for _ in range(UNWINDS_MAX):
                 for each in list(self._tasks):
                     each.cancel()
                 self._run_callbacks(lambda: False)
-        except BaseException as error:
-            self._to_host.put(error)
         finally:
-            asyncio._set_running_loop(None)
             self._has_ended.set()
 
     def _is_ending(self) -> bool:
@@ -165,6 +179,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
             if not self._ready or must_halt():
                 return
             handle, context, callback, args = self._ready.popleft()
+            self._watches_unnumbered = id(callback) in self._watchers
             try:
                 if not handle.cancelled():
                     context.run(callback, *args)
@@ -172,6 +187,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
                 pass
             except (Exception, asyncio.CancelledError) as error:
                 self.call_exception_handler({"message": "a callback has failed", "exception": error})
+            self._watches_unnumbered = False
         self.on_misuse("polling")
 
     def _close_generator(self, generator: Any) -> None:
@@ -184,6 +200,9 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
         handle = asyncio.Handle(callback, args, self, context := copy_context() if context is None else context)
         if running_loop() is not self:
             self.on_misuse("foreign loop")  # An error could end a thread of another library.
+        is_wakeup = isinstance(getattr(callback, "__self__", None), asyncio.Task)
+        if args and not is_wakeup and isinstance(args[0], asyncio.Future) and not isinstance(args[0], _Numbered):
+            self._watchers[id(callback)] = callback
         self._ready.append((handle, context, callback, args))
         return handle
 
@@ -197,7 +216,9 @@ class IsolatedLoop(asyncio.AbstractEventLoop):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         if not asyncio.iscoroutine(coro):
             raise TypeError(f"a coroutine was expected, got {coro!r}")
-        self._tasks[task := _Task(next(self._task_numbers), _Guarded(self, coro), loop=self, **options)] = None
+        number, self._next_task_number = self._next_task_number, self._next_task_number + 1
+        task = Branch(number, _Guarded(self, coro), parent=_current_branch(), loop=self, **options)
+        self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
@@ -235,30 +256,82 @@ class _Numbered:
 
 
 class _Future(_Numbered, asyncio.Future[Any]):
-    """Only its callback shows that ``asyncio.wrap_future`` has tied it to a thread."""
+    """A future of the loop.
 
-    def add_done_callback(self, callback: Any, /, *, context: Context | None = None) -> None:
-        if "chain_future" in getattr(callback, "__qualname__", ""):
-            cast("IsolatedLoop", self.get_loop()).refuse("call_soon_threadsafe")
-        super().add_done_callback(callback, context=copy_context() if context is None else context)
+    ``asyncio.gather`` makes its own, which has no number. Its result may go to a task, or on to another future. But a
+    callback that only signals its end, as that of ``asyncio.wait`` does, leaves it to a set whose order is arbitrary.
+    """
+
+    def set_result(self, result: Any, /) -> None:
+        if result is None and (loop := cast("IsolatedLoop", self.get_loop()))._watches_unnumbered:
+            loop.on_misuse("unnumbered")
+        super().set_result(result)
 
 
-class _Task(_Numbered, asyncio.Task[Any]):
-    """``as_completed`` starts coroutines in the order of their addresses. It asks only existing tasks for a loop."""
+class Branch(_Numbered, asyncio.Task[Any]):
+    """A task of the loop, which *parent* has started.
 
-    _was_asked = False
+    Attributes:
+        lineage: its ancestors, the oldest first, and itself.
+    """
+
+    def __init__(self, number: int, coroutine: Any, *, parent: Branch | None, **options: Any) -> None:
+        self.lineage: Final[tuple[Branch, ...]] = (*parent.lineage, self) if parent else (self,)
+        # For each task that has abandoned its work, the number of the first task that is no part of that work.
+        self._abandoned: Final[dict[Branch, int]] = dict(parent._abandoned) if parent else {}
+        self._was_asked = False
+        super().__init__(number, coroutine, **options)
+
+    def undoes(self, work: Mapping[T, Branch]) -> list[T]:
+        """Return the *work* that this task may be undoing. Each item maps to the task that has begun it.
+
+        After an error, a task and its ancestors may undo the work of the tasks that it had started. A cancelled task
+        may also undo its own. The tasks that they start from then on do the same.
+        """
+
+        def is_abandoned(task: Branch) -> bool:
+            if task in self._abandoned and task.cancelling():
+                return True
+            return any(self._abandoned.get(each, 0) > child._number for each, child in pairwise(task.lineage))
+
+        return [item for item, task in work.items() if is_abandoned(task)] if self._abandoned else []
+
+    def note_cancellation(self) -> None:
+        """Note that a cancellation has left work of this task behind."""
+        for each in self.lineage:
+            if each.cancelling():
+                each._abandon(each)
+
+    def _note_error(self) -> None:
+        for each in self.lineage:
+            each._abandon(self)
+
+    def _abandon(self, task: Branch) -> None:
+        self._abandoned[task] = cast("IsolatedLoop", super().get_loop())._next_task_number
+
+    def cancel(self, msg: Any = None) -> bool:
+        is_cancelled = super().cancel(msg)
+        if is_cancelled and sys.exception() is not None and (caller := _current_branch()) is not None:
+            caller._note_error()  # As a task group does after an error in its own block.
+        return is_cancelled
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
         self._was_asked = True
         return super().get_loop()
 
     def add_done_callback(self, callback: Any, /, *, context: Context | None = None) -> None:
+        # ``as_completed`` starts coroutines in the order of their addresses, and asks only existing tasks for a loop.
+        # Its calls are those of a correct program that adds one callback to a list of tasks, so only the name tells.
         is_unordered = "ascompleted" in getattr(callback, "__qualname__", "").lower().replace("_", "")
         if is_unordered and not self._was_asked:
             loop = cast("IsolatedLoop", self.get_loop())
             if getattr(self.get_coro(), "__qualname__", "") not in loop.unordered:
                 loop.refuse("as_completed")
         super().add_done_callback(callback, context=copy_context() if context is None else context)
+
+
+def _current_branch() -> Branch | None:
+    return cast("Branch | None", asyncio.current_task()) if is_isolated() else None
 
 
 class _Guarded:
@@ -298,5 +371,7 @@ class _Guarded:
             raise
         except BaseException as error:
             loop.on_error(error)
+            if isinstance(error, Exception) and (task := _current_branch()) is not None and task.lineage[1:]:
+                task.lineage[-2]._note_error()
             raise
         return awaited

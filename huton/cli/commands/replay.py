@@ -96,7 +96,8 @@ def replay(
 ) -> None:
     """Replay unfinished runs with the huton.tasks.Tasks object NAME in MODULE.
 
-    This calls no step or hook, and writes nothing. The code between a workflow's steps does run.
+    This calls no step, and writes nothing to huton. The code between a workflow's steps does run,
+    after the around hooks have been entered and left once, as in a worker. No other hook runs.
     For other tasks, it checks that the stored arguments still fit.
     """
     from huton.tasks._calls.runtimes import ASYNCIO, TRIO

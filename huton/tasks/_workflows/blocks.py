@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime
@@ -54,7 +54,7 @@ class Block:
         is_active: whether it can still interrupt the workflow.
         landmarks: if it has expired in an earlier replay, the calls that it interrupted then, and the last one that it
             let finish. It waits for one of them, so that a step that was added does not make it expire sooner.
-        calls: the calls of the context that are in progress within it.
+        calls: the calls of the context that are in progress within it, each with its waits.
         last_call: the latest one that has ended.
         steps: how many steps are running within it. They delay its expiry.
         children: the names of the children that were started within it.
@@ -70,7 +70,7 @@ class Block:
     position: ReplayPosition
     expiry: tuple[Order, Step] | None = None
     has_expired: bool = False
-    calls: dict[str, None] = attrs.Factory(dict)
+    calls: dict[str, Waits] = attrs.Factory(dict)
     last_call: str | None = None
     steps: int = 0
     children: set[str] = attrs.Factory(set)
@@ -112,10 +112,10 @@ def time_left(blocks: Iterable[Block]) -> float:
 
 
 @contextmanager
-def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str) -> Iterator[None]:
+def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str, waits: Waits) -> Iterator[None]:
     """Surround a *call* of the context within *blocks*."""
     for block in blocks:
-        block.calls[call] = None
+        block.calls[call] = waits
         if block.is_active:
             block.position.begin(call)
         if block.landmarks and call in block.landmarks[0]:
@@ -149,18 +149,26 @@ def stepping(blocks: tuple[Block, ...]) -> Iterator[None]:
 
 
 class Blocks:
-    """The blocks of one replay. *timers* has the stored deadlines by name.
+    """The blocks of one replay. *timers* has the stored deadlines by name. *on_expiry* precedes each interruption.
 
     Attributes:
         held_up: the names of ended waits before which a block was suspended. Its expiry there would stop the run.
     """
 
-    def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog, timers: Mapping[str, float]) -> None:
+    def __init__(
+        self,
+        attempt: Attempt,
+        history: History,
+        replay_log: ReplayLog,
+        timers: Mapping[str, float],
+        on_expiry: Callable[[Block], None],
+    ) -> None:
         self.held_up: Final[list[str]] = []
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
         self._timers: Final = timers
+        self._on_expiry: Final = on_expiry
         self._open: Final[dict[Block, None]] = {}
         self._fired: Final[dict[Block, None]] = {}  # Those with an expiry.
 
@@ -200,8 +208,8 @@ class Blocks:
                 self._find_expiry(block)
         return natives[-1] or None if natives else None
 
-    def expire(self, block: Block) -> Step:
-        """Cancel *block*, whose turn has come, and return its expiry."""
+    def expire(self, block: Block) -> None:
+        """Cancel *block*, whose turn has come."""
         assert block.expiry is not None
         if wait := block.position.held_up_wait():
             difference = f"the timeout {block.name!r} would now expire before the wait {wait_name(wait)!r}"
@@ -212,9 +220,9 @@ class Blocks:
             self._replay_log.put(key, [list(block.calls)[:CALLS_MAX], block.last_call], step)
         self._replay_log.repeated.add(key)
         self._attempt.raised.append((TimeoutError(), step))  # Unless it is handled, ``Run.retry`` forgets it.
+        self._on_expiry(block)
         if block.scope is not None:
             block.scope.cancel()
-        return step
 
     def unwind(self, block: Block) -> NoReturn:
         """Like ``expire``, from a call within *block* that no event loop can cancel."""

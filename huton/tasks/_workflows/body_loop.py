@@ -5,6 +5,8 @@ It has no clock and no I/O, so the body depends only on the outcomes that ``Bran
 
 from __future__ import annotations
 
+import re
+import threading
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
@@ -15,7 +17,7 @@ from huton._util.exception_groups import leaves
 from huton._util.system.isolated_loop import IsolatedLoop, running_loop
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.unwinding import Suspended, unwind
-from huton.tasks.errors import ReplayMismatch
+from huton.tasks.errors import ReplayMismatch, TaskCancelled
 
 TIMER: Final = "uses a sleep, a timeout or the clock of asyncio outside a step: use context.sleep or context.timeout"
 THREAD: Final = "uses a thread outside a step: pass the function to context.step, which runs it in a thread"
@@ -30,17 +32,13 @@ MISUSES: Final = {
     "polling": "polls with asyncio.sleep(0): await the task itself, or use asyncio.wait",
     "as_completed": "passes coroutines to asyncio.as_completed, which starts them in an arbitrary order: "
     "wrap each in asyncio.create_task",
+    "unnumbered": "passes a future of asyncio.gather or asyncio.Future to asyncio.wait or as_completed, which order "
+    "those arbitrarily: use asyncio.create_task(context.gather(...)) or loop.create_future()",
     "deadlock": "awaits a future, lock or queue that none of its branches will release: move that wait into a step",
 }
 
-MESSAGES: Final = {
-    "must be called from async context": "foreign await",
-    "'RunContext' object has no attribute": "foreign await",
-    "bound to a different event loop": "foreign loop",
-    "cannot be called from a running event loop": "foreign loop",
-    "in the same thread as an async event loop": "foreign loop",
-}
-"""How trio, asyncio and asgiref refuse a call that never reaches this loop."""
+OTHER_LOOP: Final = re.compile("(bound to a different|called from a running|same thread as an async) event loop")
+"""How asyncio and asgiref refuse a call that never reaches this loop. Only the text tells it from the body's errors."""
 
 
 class BodyLoop(IsolatedLoop):
@@ -76,11 +74,14 @@ class BodyLoop(IsolatedLoop):
 
     def on_error(self, error: BaseException) -> None:
         for each in leaves(error):
+            cause = each.__context__ if type(each) is RuntimeError else each
             if isinstance(each, huton.WrongThread):
                 self.on_misuse("huton")
-            for message, misuse in MESSAGES.items() if type(each) in (RuntimeError, AttributeError) else ():
-                if message in str(each) and not self._attempt.causes(each):  # It may quote a step's error.
-                    self.on_misuse(misuse)
+            elif isinstance(cause, AttributeError) and isinstance(cause.obj, threading.local):
+                if type(cause.obj).__module__.startswith("trio."):  # trio has looked for its run in this thread.
+                    self.on_misuse("foreign await")
+            elif type(each) is RuntimeError and OTHER_LOOP.search(str(each)) and not self._attempt.causes(each):
+                self.on_misuse("foreign loop")
         if (refusal := self._attempt.refusal) is not None and refusal.__traceback__ is None and self.ending is None:
             refusal.__traceback__ = error.__traceback__  # This shows the line to correct.
 
@@ -93,5 +94,6 @@ class BodyLoop(IsolatedLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:  # Any: see asyncio
         error = context.get("exception")  # The callbacks of anyio fail if their task group is unwound before its tasks.
         is_unwinding = self.ending is not None and "future" not in context
-        if error is not None and not is_unwinding and any(isinstance(each, Exception) for each in leaves(error)):
+        is_expected = is_unwinding or isinstance(error, TaskCancelled)  # An expired block leaves that in its tasks.
+        if error is not None and not is_expected and any(isinstance(each, Exception) for each in leaves(error)):
             self._attempt.logger.error("%s: %s", self._attempt, context["message"], exc_info=error)

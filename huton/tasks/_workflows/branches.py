@@ -18,14 +18,14 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context, copy_context
 from math import inf
 from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton._runtime.runs.records import Step
 from huton._runtime.runs.store import Waits
+from huton._util.system.isolated_loop import Branch
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.loops import Running
 from huton.tasks._calls.replay_log import ReplayLog
@@ -40,9 +40,6 @@ T = TypeVar("T")
 
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
-
-preceding: Final[ContextVar[tuple[Future[Any], ...]]] = ContextVar("preceding", default=())
-"""The steps that must end before a new one of the calling branch begins. A replay cannot tell that it was delayed."""
 
 # Any, throughout this module: the results of workflows, and the events of asyncio or trio.
 
@@ -71,7 +68,6 @@ class Branches:
         report: is told when the replay is about to leave its earlier path; see ``PathCheck.report``.
 
     Attributes:
-        orphans: the steps whose callers were cancelled.
         was_alone: whether the latest turn has competed with nothing, so that a replay need not wait for it.
     """
 
@@ -85,7 +81,6 @@ class Branches:
         look: Callable[[Waits], Awaitable[None]],
         report: Callable[[str], None],
     ) -> None:
-        self.orphans: Final[list[Future[Any]]] = []
         self.was_alone = False
         self.runtime: Final = current_runtime()
         self.loop: Final = BodyLoop(attempt, self._continue)  # type: ignore[abstract]  # it refuses the rest
@@ -96,9 +91,9 @@ class Branches:
         self._look: Final = look
         self._report: Final = report
         self._changed = self.runtime.event()
-        self._steps = 0  # Those that are starting, running or ended.
+        self._steps: Final[dict[Future[Any], Branch]] = {}  # Those that are starting, running or ended.
         self._starting: Final[list[tuple[Context, Callable[[], Coroutine[Any, Any, None]]]]] = []
-        self._ended: Final[list[asyncio.Future[None]]] = []  # The body has yet to learn of these.
+        self._ended: Final[dict[Future[Any], asyncio.Future[None]]] = {}  # The body has yet to learn of these.
         self._saving: Final[list[Order]] = []
         self._replay_log_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[_Caller, None]] = {}
@@ -136,7 +131,7 @@ class Branches:
         has_ended = main.done()
         self.loop.end(Suspended)
         has_succeeded = has_ended and not attempt.waits and not main.cancelled() and main.exception() is None
-        while not has_succeeded and self._steps > len(self._starting) + len(self._ended):
+        while not has_succeeded and len(self._steps) > len(self._starting) + len(self._ended):
             self._changed = self.runtime.event()
             await self.runtime.wait(self._changed)
         if not has_ended:
@@ -183,22 +178,26 @@ class Branches:
     # ------------------------------------------------------------------ calls of the branches
 
     async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[], bool] = lambda: False) -> T:
-        """Run *operation* in the worker's loop. If the caller is cancelled, it continues unless *may_cancel*."""
-        running, done, earlier = Running(), asyncio.Future[None](loop=self.loop), preceding.get()
+        """Run *operation* in the worker's loop. If the caller is cancelled, it continues unless *may_cancel*.
+
+        It begins after the running steps that it may undo. A replay cannot tell that it was delayed.
+        """
+        running, done, branch = Running(), asyncio.Future[None](loop=self.loop), self.loop.branch
+        earlier = branch.undoes(self._steps)
 
         async def run() -> None:
             while unfinished := [each for each in earlier if not each.done()]:
                 await self.runtime.event_of(unfinished[-1]).wait()
             await running.run(operation)
-            self._ended.append(done)
+            self._ended[running.future] = done
             self._changed.set()
 
         self._starting.append((copy_context(), run))
-        self._steps += 1
+        self._steps[running.future] = branch
         try:
             await done
         except asyncio.CancelledError:
-            self.orphans.append(running.future)
+            branch.note_cancellation()
             if not self._attempt.is_over and may_cancel():
                 running.cancel()
             raise
@@ -247,10 +246,6 @@ class Branches:
                 recorded.interrupted()
             raise
 
-    def reach(self, step: Step) -> None:
-        """Report that the workflow continues with the outcome *step*, whose turn has come."""
-        self._replay_log.latest = step
-
     # ------------------------------------------------------------------ the conductor
 
     async def _run_body(self, spawn: Spawn) -> bool:
@@ -267,10 +262,10 @@ class Branches:
     def _continue(self) -> bool:
         """Give the body, which is at rest, the next thing that it may see. Return whether there was one."""
         if self._ended:
-            for done in self._ended:
+            for step, done in self._ended.items():
+                del self._steps[step]
                 if not done.cancelled():
                     done.set_result(None)
-            self._steps -= len(self._ended)
             self._ended.clear()
             return True
         return self._resume() or self._expire_block() or self._release_native_wait()
@@ -335,7 +330,7 @@ class Branches:
         block = self._blocks.next_to_cancel()
         if block is None or self._is_saving_before(block.turn):
             return False
-        self.reach(self._blocks.expire(block))
+        self._blocks.expire(block)
         return True
 
     def _release_native_wait(self) -> bool:

@@ -167,8 +167,9 @@ class PathCheck:
             length = self._lengths.pop(asyncio.current_task(), 0)
             self._replay_log.settled_calls = max(self._replay_log.settled_calls, length)
 
-    def is_abandoned(self, name: str) -> bool:
-        return name in self._abandoned
+    def check_abandoned(self, name: str) -> None:
+        if name in self._abandoned:
+            self.report(f"finish the call {name!r}, which the workflow had cancelled")
 
     def excuse(self, enqueue: str) -> None:
         """Let later replays skip the call *enqueue*. It reacts to a failed step, which may succeed in the next try."""

@@ -52,7 +52,6 @@ from huton.tasks._calls.values import check_result_type, dump_result, load, load
 from huton.tasks._workflows.blocks import (
     Block,
     Blocks,
-    Expired,
     Timeout,
     calling,
     enclosing,
@@ -123,7 +122,7 @@ class BaseContext:
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
         self._event_waits: Final[dict[str, RecordedOutcome]] = {}  # The latest wait for each event.
         self._replay_log: Final = ReplayLog(attempt.id, history.find)
-        self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers)
+        self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers, self._cancel_children)
         self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
         self._path: Final = PathCheck(attempt, history, self._replay_log, self._used, self._enqueues)
         self._block_names: Final[set[str]] = set()
@@ -224,7 +223,7 @@ class BaseContext:
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
         self._path.begin(name)
-        with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
+        with calling(attempt, blocks, f"{kind}/{name}", {}) if blocks else nullcontext():
             if check is not None:
                 await check()
             found = self._history.outcome(kind, name)
@@ -245,8 +244,8 @@ class BaseContext:
             elif branches is not None:
                 with stepping(blocks) if blocks else nullcontext():
                     await branches.turn(order)
-                self._check_abandoned(name)
-                branches.reach(step)
+                self._path.check_abandoned(name)
+                self._replay_log.latest = step
             attempt.handled = max(attempt.handled, reacts_to)
             if step.kind == "rejected":
                 raise self._final(replayed_rejection(step), step)
@@ -258,17 +257,13 @@ class BaseContext:
             with stepping(blocks):
                 await branches.turn(Order(*order))
 
-    def _check_abandoned(self, name: str) -> None:
-        if self._path.is_abandoned(name):
-            self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
-
     async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
         """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
         attempt, branches = self._attempt, self._branches_for(runtime)
         while True:
             if branches is not None:
                 await branches.turn(LAST, within=blocks)
-                self._check_abandoned(name)
+                self._path.check_abandoned(name)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
             self._path.check(name)
@@ -362,7 +357,7 @@ class BaseContext:
         step, error = await (run() if branches is None else branches.step(run, may_cancel))
         if branches is not None:
             await branches.turn(order_of(step, self._history.revision))
-            branches.reach(step)
+            self._replay_log.latest = step
         if error is not None:
             attempt.failures.append(step)
             attempt.raised.append((error, step))
@@ -629,20 +624,16 @@ class BaseContext:
         order, step = self._history.first(waits)
         if not recorded.was_interrupted:
             recorded.expect(step)
-        with calling(self._attempt, blocks, recorded.key) if blocks else nullcontext():
-            try:
-                if (branches := self._branches_for(runtime)) is not None:
-                    await branches.wait(recorded, order, waits, blocks)
-                    if step := step or self._history.first(waits)[1]:
-                        branches.reach(step)
-                elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
-                    try:
-                        self._blocks.unwind(block)
-                    finally:
-                        recorded.interrupted()
-            except (asyncio.CancelledError, Expired):
-                await self._cancel_children(runtime, blocks, waits)
-                raise
+        with calling(self._attempt, blocks, recorded.key, waits) if blocks else nullcontext():
+            if (branches := self._branches_for(runtime)) is not None:
+                await branches.wait(recorded, order, waits, blocks)
+                if step := step or self._history.first(waits)[1]:
+                    self._replay_log.latest = step
+            elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
+                try:
+                    self._blocks.unwind(block)
+                finally:
+                    recorded.interrupted()
             recorded.expect(step)
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
@@ -650,11 +641,10 @@ class BaseContext:
         recorded.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
 
-    async def _cancel_children(self, runtime: Runtime, blocks: tuple[Block, ...], waits: Waits) -> None:
-        """Cancel the children among the interrupted *waits* that one of *blocks* has started, if that has expired."""
-        attempt, cause = self._attempt, self._replay_log.latest
-        block = next((each for each in blocks if each.has_expired and cause and each.timer == cause.name), None)
-        if block is None or not self._cancels_children or attempt.is_over:
+    def _cancel_children(self, block: Block) -> None:
+        """Cancel the children that *block*, which expires, has started and that any of its tasks is waiting for."""
+        attempt, waits = self._attempt, {wait: None for each in block.calls.values() for wait in each}
+        if not self._cancels_children or attempt.is_over:
             return
         cancelled, ids = attempt.cancelled_children.setdefault(block.timer, []), {}
         for name in [name for kind, name in waits if kind == "result" and name in block.children]:
@@ -663,7 +653,7 @@ class BaseContext:
             elif CANCELLED_ERROR in (found[1].error or ()):
                 cancelled.append(name)
         if ids and attempt.new_steps is None:
-            done = await self._at_once(runtime, lambda it: trees.cancel(attempt.access(it), list(ids)))
+            done = complete(self._at_once(BLOCKING, lambda it: trees.cancel(attempt.access(it), list(ids))))
             cancelled += [ids[each] for each in done]
 
     def _suspend(self, waits: Waits) -> NoReturn:
