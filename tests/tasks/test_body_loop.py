@@ -354,6 +354,21 @@ def test_progress_and_a_keyed_enqueue_work_in_the_body(tasks, style):
 
 
 @in_memory
+def test_a_task_that_the_loop_has_not_created_may_run_steps_and_branches(tasks):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def branch():
+            return [await context.step("a", int, "1"), *await context.gather(context.step("b", int, "2"))]
+
+        return await asyncio.Task(branch())
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.result(0) == [1, 2]
+
+
+@in_memory
 def test_an_abandoned_generator_may_clean_up_with_a_step(tasks):
     @tasks.workflow
     async def flow(context):

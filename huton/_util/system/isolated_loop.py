@@ -63,7 +63,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
 
     def __init__(self) -> None:
         self.ending: type[BaseException] | None = None
-        self._tasks: Final[dict[asyncio.Task[Any], None]] = {}
+        self._tasks: Final[dict[Branch, None]] = {}
         self._next_task_number = 0
         self._future_numbers: Final = count()
         self._watchers: Final[dict[int, object]] = {}  # By id, the callbacks that have got a future without a number.
@@ -133,8 +133,8 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
 
     @property
     def branch(self) -> Branch:
-        """The calling task."""
-        return cast("Branch", asyncio.current_task(self))
+        """The calling task. The main one stands for a task that does not come from ``create_task``."""
+        return _current_branch() or next(iter(self._tasks))
 
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks stand still, so its duration changes no order."""
@@ -331,7 +331,8 @@ class Branch(_Numbered, asyncio.Task[Any]):
 
 
 def _current_branch() -> Branch | None:
-    return cast("Branch | None", asyncio.current_task()) if is_isolated() else None
+    task = asyncio.current_task() if is_isolated() else None
+    return task if isinstance(task, Branch) else None
 
 
 class _Guarded:

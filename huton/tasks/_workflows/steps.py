@@ -643,7 +643,7 @@ class BaseContext:
 
     def _cancel_children(self, block: Block) -> None:
         """Cancel the children that *block*, which expires, has started and that any of its tasks is waiting for."""
-        attempt, waits = self._attempt, {wait: None for each in block.calls.values() for wait in each}
+        attempt, waits = self._attempt, {wait: None for each in list(block.calls.values()) for wait in each}
         if not self._cancels_children or attempt.is_over:
             return
         cancelled, ids = attempt.cancelled_children.setdefault(block.timer, []), {}
