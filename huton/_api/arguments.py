@@ -146,6 +146,8 @@ def keys_bytes(keys: Sequence[object], convert: Callable[[object], bytes] = key_
         InvalidRequest: a key is invalid, or *keys* is a single key or an iterator that yields too many keys.
     """
     if type(keys) is list or type(keys) is tuple:
+        if convert is key_bytes:
+            return [key if type(key) is bytes else key_bytes(key) for key in keys]
         return [convert(key) for key in keys]
     if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
         raise InvalidRequest(f"expected a list of keys, got {describe_value(to_builtin(keys))}")

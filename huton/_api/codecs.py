@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, Generic, Literal, cast, get_args
+from typing import Any, Final, Generic, Literal, get_args
 
 import attrs
 import msgspec
@@ -118,7 +118,7 @@ class Coder(Generic[V, K]):
 
     def decode_key(self, key: bytes) -> K:
         """Return the stored *key* in the bucket's key type."""
-        return cast("K", key.decode(errors="surrogateescape") if self.text_keys else key)
+        return key.decode(errors="surrogateescape") if self.text_keys else key  # type: ignore[return-value]  # a K
 
     def encode(self, value: V) -> bytes:
         """Encode *value* as bytes.

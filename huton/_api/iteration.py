@@ -15,14 +15,14 @@ import trio
 from msgspec.structs import replace
 
 from huton._api.arguments import check_flag
-from huton._api.codecs import Coder
+from huton._api.codecs import NO_CODEC, Coder
 from huton._api.paging import SCAN_TAG, decode_cursor
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.transactions.transaction_buffer import PageScan
 from huton._util.signatures import K
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import KEY_BYTES_MAX, check_limit, check_range
-from huton.core.kv.queries import Page, PageQuery, ScanQuery
+from huton.core.kv.queries import PAGE_KEYS, Page, PageQuery, ScanQuery
 from huton.errors import InvalidRequest, WrongType
 
 __all__ = [
@@ -42,6 +42,10 @@ T = TypeVar("T")
 
 Item = tuple[bytes, bytes | None]
 """A stored key and its value, which is None for a collection."""
+
+FIRST_PAGE_KEYS: Final = 16
+PAGE_GROWTH: Final = 8
+"""Many iterators are dropped after a few keys, so the first page is short. Each further one grows by this factor."""
 
 SCAN_LIMITS: Final = (100, 10)
 """A transaction refuses a ``PageQuery``, so its pages are read with a scan of this many keys.
@@ -97,17 +101,18 @@ def page_query(
         InvalidRequest: an argument has the wrong type or is out of range.
     """
     scan = scan_query(bucket, coder, prefix, start=start, stop=stop, limit=None, reverse=reverse)
-    return PageQuery(bucket, scan.prefix, scan.start, scan.stop, scan.reverse, keys_only)
+    return PageQuery(bucket, scan.prefix, scan.start, scan.stop, scan.reverse, keys_only, FIRST_PAGE_KEYS)
 
 
 async def read_page(backend: Backend, query: PageQuery) -> Page:
     """Read one page of keys linearizably.
 
-    A transaction does not support *query* and refuses it. The page is then read with an ordinary scan, whose size comes
-    from ``SCAN_LIMITS``.
+    A node of version 0.8 refuses a *query* with a limit, and is then asked for a whole page. A transaction refuses that
+    too. The page is then read with an ordinary scan, whose size comes from ``SCAN_LIMITS``.
     """
-    with suppress(InvalidRequest):
-        return await backend.query(query)
+    for attempt in _attempts(query):
+        with suppress(InvalidRequest):
+            return await backend.query(attempt)
     for limit in SCAN_LIMITS:
         with suppress(InvalidRequest):
             return _as_page(query, await backend.query(_as_scan(query, limit)), limit)
@@ -116,12 +121,17 @@ async def read_page(backend: Backend, query: PageQuery) -> Page:
 
 def read_page_local(reader: Reader, query: PageQuery) -> Page:
     """Like ``read_page``, for a view or a transaction."""
-    with suppress(InvalidRequest):
-        return reader.query_local(query)
+    for attempt in _attempts(query):
+        with suppress(InvalidRequest):
+            return reader.query_local(attempt)
     for limit in SCAN_LIMITS:
         with suppress(InvalidRequest):
             return _as_page(query, reader.query_local(_as_scan(query, limit)), limit)
     return _as_page(query, reader.query_local(_as_scan(query, 1)), 1)
+
+
+def _attempts(query: PageQuery) -> tuple[PageQuery, ...]:
+    return (query,) if query.limit is None else (query, replace(query, limit=None))
 
 
 def _as_scan(query: PageQuery, limit: int) -> ScanQuery:
@@ -142,16 +152,25 @@ def key_of(coder: Coder[Any, K], item: Item) -> K:
 def value_of(coder: Coder[T, Any], item: Item) -> T:
     """Return the value of the ``(key, value)`` pair *item*, or raise ``WrongType`` if the key holds a collection."""
     if item[1] is None:
-        raise WrongType(
-            f"the key {coder.describe_key(item[0])} holds a collection, not a string: pass a prefix that leaves it "
-            "out, or use keys() or scan()"
-        )
+        raise _collection_error(coder, item[0])
     return coder.decode(item[0], item[1])
 
 
 def item_of(coder: Coder[T, K], item: Item) -> tuple[K, T]:
     """Like ``value_of``, but return the key too."""
-    return coder.decode_key(item[0]), value_of(coder, item)
+    key, value = item
+    if value is None:
+        raise _collection_error(coder, key)
+    if coder is NO_CODEC:
+        return item  # type: ignore[return-value]  # both types are bytes
+    return coder.decode_key(key), coder.decode(key, value)
+
+
+def _collection_error(coder: Coder[Any, Any], key: bytes) -> WrongType:
+    return WrongType(
+        f"the key {coder.describe_key(key)} holds a collection, not a string: pass a prefix that leaves it "
+        "out, or use keys() or scan()"
+    )
 
 
 class _Position(Generic[T]):
@@ -168,8 +187,9 @@ class _Position(Generic[T]):
         items, more = page
         following = None
         if more:
-            last = items[-1][0]
+            last, limit = items[-1][0], PAGE_GROWTH * max(query.limit or PAGE_KEYS, len(items))
             following = replace(query, stop=last) if query.reverse else replace(query, start=last + b"\0")
+            following = replace(following, limit=limit if limit < PAGE_KEYS else None)
         self._query, self._items = following, deque(items)
 
 

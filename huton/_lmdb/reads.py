@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
+from itertools import chain
 from struct import Struct
 from typing import Final
 from zlib import crc32
 
 from huton._lmdb.pages import BRANCH, LEAF, NO_PAGE, NODE, Page, PageFile
+from huton.core.storage.long_keys import Item
 from huton.errors import CorruptRecord
 
 CACHED_KEYS_MAX: Final = 1 << 17
@@ -23,6 +25,10 @@ CACHED_CHECKS_MAX: Final = 256
 
 A full cache is emptied.
 """
+
+FIRST_BATCH_ITEMS: Final = 4
+BATCH_GROWTH: Final = 4
+"""Most scans need few items, so their first list is short. Each further one may be longer by this factor."""
 
 # See ``huton.core.storage.layout``. That module imports the Raft core, which a worker process does not need.
 CHECKPOINT_KEY: Final = b"m"
@@ -72,47 +78,83 @@ class CheckedTree:
         if self._neighbors(key)[1] == key:
             raise self._missed_error(key)
 
-    def scan(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    def scan(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Item]:
         """Yield the keys in ``start <= key < stop``, without their prefix, and their values."""
+        return chain.from_iterable(self.batches(start, stop, reverse))
+
+    def batches(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[list[Item]]:
+        """Like ``scan``, in lists that are never empty, so that the layers above make their checks once per list.
+
+        A damaged record raises its error, and a large value is read, only once all items before it have been yielded.
+        """
         if start >= stop:
             return
         first = self._neighbors(stop)[0] if reverse else self._neighbors(start)[1]
         if not start <= first < stop:
             return
-        last, seed, padding = stop if reverse else b"", self._checksum_seed, self._file.key_padding
+        last, count = stop if reverse else b"", FIRST_BATCH_ITEMS
         for page, offsets in self._leaves(stop if reverse else start, reverse):
             if first and offsets:
                 # The neighbors may be known from another path through the tree than the one that this scan takes.
                 if page.key(offsets[0]) != first:
                     break
                 first = b""
-            data, used_bytes = page.data, 0
-            # This loop takes most of a scan's time, so it decodes each item only once, and without ``Page.item``.
-            for offset in offsets:
-                low, high, flags, key_bytes = _unpack_node(data, offset)
-                at = offset + _NODE_BYTES + key_bytes
-                key = data[offset + _NODE_BYTES : at]
-                if key >= last if reverse else key <= last:
-                    raise page.error(f"key {key!r} is out of order after {last!r}")
-                if key < start if reverse else key >= stop:
-                    self._intact_key(page, offset)
+            done = used_bytes = 0
+            while done < len(offsets):
+                items, size = self._read_items(page, offsets[done : done + count], last, (start, stop), reverse)
+                if not items:
+                    self._check_end(page, offsets[done], last, reverse)
                     return
-                at += key_bytes & padding
-                if flags or high:
-                    record = page.item(offset)[1]
-                    end = at + (self._file.reference_bytes if flags else low | high << 16)
-                else:
-                    end = at + low
-                    record = data[at:end]
-                used_bytes += (end - offset + 1) & -2
-                last, name, value = key, key[1:], record[_HEAD_BYTES:]
-                if record[:_HEAD_BYTES] != _pack_head(VALUE_VERSION, crc32(value, crc32(name, seed))):
-                    raise _checksum_error(page, key)
-                yield name, value
+                done, used_bytes, last = done + len(items), used_bytes + size, STATE_PREFIX + items[-1][0]
+                count = min(BATCH_GROWTH * count, len(page.data))
+                yield items
             if not reverse:
                 page.check_sizes(used_bytes, len(page.offsets) - len(offsets))
         if first:
             raise self._missed_error(first)
+
+    def _read_items(
+        self, page: Page, offsets: tuple[int, ...], last: bytes, bounds: tuple[bytes, bytes], reverse: bool
+    ) -> tuple[list[Item], int]:
+        """Return the first items at *offsets*, and the space that they take in *page*.
+
+        They end before a key that is out of *bounds*, or out of order after *last*. Only the first item may be large,
+        and only its checksum may raise an error.
+        """
+        items: list[Item] = []
+        (start, stop), seed, padding = bounds, self._checksum_seed, self._file.key_padding
+        data, used_bytes = page.data, 0
+        # This loop takes most of a scan's time, so it decodes each item only once, and without ``Page.item``.
+        for offset in offsets:
+            low, high, flags, key_bytes = _unpack_node(data, offset)
+            at = offset + _NODE_BYTES + key_bytes
+            key = data[offset + _NODE_BYTES : at]
+            if not (start <= key < last if reverse else last < key < stop):
+                break
+            at += key_bytes & padding
+            if not (flags or high):
+                end = at + low
+                record = data[at:end]
+            elif items:
+                break
+            else:
+                end = at + (self._file.reference_bytes if flags else low | high << 16)
+                record = page.item(offset)[1]
+            name, value = key[1:], record[_HEAD_BYTES:]
+            if not record.startswith(_pack_head(VALUE_VERSION, crc32(value, crc32(name, seed)))):
+                if items:
+                    break
+                raise _checksum_error(page, key)
+            items.append((name, value))
+            last, used_bytes = key, used_bytes + ((end - offset + 1) & -2)
+        return items, used_bytes
+
+    def _check_end(self, page: Page, offset: int, last: bytes, reverse: bool) -> None:
+        """Confirm that a range ends at an item which ``_read_items`` has refused."""
+        key = page.key(offset)
+        if key >= last if reverse else key <= last:
+            raise page.error(f"key {key!r} is out of order after {last!r}")
+        self._intact_key(page, offset)
 
     def _neighbors(self, key: bytes) -> tuple[bytes, bytes]:
         """Return the last key below *key* and the key after it, both verified. The ends are b"" and ``STATE_STOP``."""

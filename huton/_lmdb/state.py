@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, NoReturn
 from zlib import crc32
@@ -24,8 +24,10 @@ from huton.core.storage.layout import STATE_PREFIX
 from huton.core.storage.long_keys import (
     PLAIN_KEY_BYTES_MAX,
     GetStored,
+    Item,
     expand_entry,
     get_long,
+    has_long_key,
     stored_changes,
     stored_ranges,
 )
@@ -218,7 +220,7 @@ class PinnedRecords:
         if is_whole:
             yield start, self._checkpoint_record
         first = b"" if is_whole else start.removeprefix(STATE_PREFIX)
-        for key, value in _scan(environment, self._tree, first, None, reverse=False, as_stored=True):
+        for key, value in _scan_stored(environment, self._tree, first, None, reverse=False):
             count += 1
             yield STATE_PREFIX + key, layout.encode_value(seed, key, value)
         if is_whole and count != self._count:
@@ -330,12 +332,12 @@ class LmdbStateReader:
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self.environment.check_open()
-        return self._scan(start, stop, reverse)
+        return chain.from_iterable(self._batches(start, stop, reverse))
 
-    def _scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    def _batches(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[list[Item]]:
         transaction, tree = self.begin()
         try:
-            yield from _scan(self.environment, tree, start, stop, reverse)
+            yield from _batches(self.environment, tree, start, stop, reverse)
         finally:
             self.environment.end_read(transaction)
 
@@ -386,12 +388,12 @@ class _PinnedState:
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self._require_transaction()
-        return self._scan(start, stop, reverse)
+        return chain.from_iterable(self._batches(start, stop, reverse))
 
-    def _scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    def _batches(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[list[Item]]:
         self._require_transaction()
-        for item in _scan(self._state.environment, self._tree, start, stop, reverse):
-            yield item
+        for items in _batches(self._state.environment, self._tree, start, stop, reverse):
+            yield items
             if self._transaction is None:
                 self._require_transaction()  # LMDB may have reused the pages.
 
@@ -416,7 +418,13 @@ def _get_checked(transaction: lmdb.Transaction[bytes], tree: CheckedTree, seed: 
     return layout.decode_value(seed, key, record)
 
 
-def _scan(
+def _scan_stored(
+    environment: LmdbEnvironment, tree: CheckedTree, start: bytes, stop: bytes | None, reverse: bool
+) -> Iterator[Item]:
+    return chain.from_iterable(_batches(environment, tree, start, stop, reverse, as_stored=True))
+
+
+def _batches(
     environment: LmdbEnvironment,
     tree: CheckedTree,
     start: bytes,
@@ -424,8 +432,8 @@ def _scan(
     reverse: bool,
     *,
     as_stored: bool = False,
-) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the state's keys and values in the range ``start <= key < stop``.
+) -> Iterator[list[Item]]:
+    """Yield the state's keys and values in the range ``start <= key < stop``, in lists.
 
     Args:
         as_stored: yield the slots and entries of ``huton.core.storage.long_keys`` instead of the long keys.
@@ -433,19 +441,23 @@ def _scan(
     ranges = [(start, stop)] if as_stored else stored_ranges(start, stop)
     for low, high in reversed(ranges) if reverse else ranges:
         first, end = STATE_PREFIX + low, layout.STATE_STOP if high is None else STATE_PREFIX + high
-        item = None
+        last = None
         try:
-            for item in tree.scan(first, end, reverse):
-                if len(item[0]) <= PLAIN_KEY_BYTES_MAX or as_stored:
-                    yield item
-                else:
-                    scan_stored = partial(_scan, environment, tree, reverse=reverse, as_stored=True)
-                    yield from expand_entry(scan_stored, item[1], start, stop)
-                if not environment.is_open:
+            for items in tree.batches(first, end, reverse):
+                if as_stored or not has_long_key(items):
+                    last = items[-1][0]
+                    yield items
                     environment.check_open()
+                    continue
+                scan_stored = partial(_scan_stored, environment, tree, reverse=reverse)
+                for last, value in items:
+                    is_long = len(last) > PLAIN_KEY_BYTES_MAX
+                    for item in expand_entry(scan_stored, value, start, stop) if is_long else [(last, value)]:
+                        yield [item]
+                        environment.check_open()
         except CorruptRecord:
             if not has_damage_mark(environment):  # The scan of a branch's children may have marked the exact place.
-                mark_damage(environment, STATE_PREFIX + item[0] if item else end if reverse else first)
+                mark_damage(environment, STATE_PREFIX + last if last else end if reverse else first)
             raise
 
 

@@ -89,7 +89,7 @@ def test_pages_are_read_on_demand(bucket: huton.sync.Bucket, pages: list[queries
     assert next(keys) == b"%400d" % 0
     assert len(pages) == 1
     assert sum(1 for _ in keys) == 2499
-    assert [len(items) for items, _ in pages] == [1000, 1000, 500]
+    assert [len(items) for items, _ in pages] == [16, 128, 1000, 1000, 356]
     assert {value for items, _ in pages for _, value in items} == {b""}
 
 
@@ -119,6 +119,27 @@ def test_a_node_without_page_queries_is_read_with_scans(
     bucket.set_many(stored)
 
     assert list(bucket.items()) == list(stored.items())
+
+
+def test_a_node_that_refuses_short_pages_is_asked_for_whole_ones(
+    bucket: huton.sync.Bucket, pages: list[queries.Page], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node of version 0.8 does not know the limit. It is asked in vain only once."""
+    evaluate, limits = queries.PageQuery.evaluate, []
+
+    def refuse_limit(query: queries.PageQuery, context: queries.ReadContext) -> queries.Page:
+        limits.append(query.limit)
+        if query.limit is not None:
+            raise huton.InvalidRequest("invalid query, or one that this version of huton does not support")
+        return evaluate(query, context)
+
+    keys = [b"%04d" % number for number in range(1200)]
+    bucket.set_many(dict.fromkeys(keys, b""))
+    monkeypatch.setattr(queries.PageQuery, "evaluate", refuse_limit)
+
+    assert list(bucket) == keys
+    assert [len(items) for items, _ in pages] == [1000, 200]
+    assert limits[-2:] == [None, None]
 
 
 def test_a_bucket_may_change_during_iteration(bucket: huton.sync.Bucket, monkeypatch: pytest.MonkeyPatch) -> None:

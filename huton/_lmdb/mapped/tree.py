@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import chain
 from struct import Struct
 from struct import error as struct_error
 from typing import Final
@@ -18,7 +19,7 @@ from zlib import crc32
 from huton._lmdb.pages import BIG_DATA, NO_PAGE, NODE, PAGE_NUMBER, PageFile
 from huton._lmdb.reads import STATE_PREFIX, STATE_STOP, VALUE_HEAD, VALUE_VERSION, CheckedTree
 from huton._util.system.mappings import map_for_random_reads
-from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX, get_long
+from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX, Item, get_long, has_long_key
 from huton.errors import CorruptRecord
 
 VALUE_BYTES_MAX: Final = 64 << 20
@@ -95,19 +96,17 @@ class MappedTree:
         """Yield the records in ``start <= key < stop``. Raises ``Unreadable`` like ``get``, and for a long key."""
         if max(len(start), len(stop or b"")) > PLAIN_KEY_BYTES_MAX:
             raise Unreadable
-        items = self._tree.scan(STATE_PREFIX + start, STATE_STOP if stop is None else STATE_PREFIX + stop, reverse)
-        while True:
-            try:
-                item = next(items, None)
-            except (CorruptRecord, struct_error, IndexError, OverflowError):
-                raise Unreadable from None
-            if self._data[self._next_id] != self._previous_id:
-                raise Unreadable
-            if item is None:
-                return
-            if len(item[0]) > PLAIN_KEY_BYTES_MAX:
-                raise Unreadable
-            yield item
+        batches = self._tree.batches(STATE_PREFIX + start, STATE_STOP if stop is None else STATE_PREFIX + stop, reverse)
+        return chain.from_iterable(iter(partial(self._next_batch, batches), None))
+
+    def _next_batch(self, batches: Iterator[list[Item]]) -> list[Item] | None:
+        try:
+            items = next(batches, None)
+        except (CorruptRecord, struct_error, IndexError, OverflowError):
+            raise Unreadable from None
+        if self._data[self._next_id] != self._previous_id or (items is not None and has_long_key(items)):
+            raise Unreadable
+        return items
 
     def _search_leaf(self, page: int, key: bytes) -> bytes | None:
         """Return the record of *key* in the leaf page *page*, or None.

@@ -40,7 +40,7 @@ from huton._util.system.boot_clock import boot_clock_ns
 from huton._util.system.forks import process_local_int, register_at_fork
 from huton._util.system.locks import HAS_PROCESS_LOCKS, process_lock_probe
 from huton.core.kv.keyspace import get_value, is_expired
-from huton.core.kv.queries import DIRECT_RECORDS_MAX, DirectQueryState, NeedsNode, Query, QueryTooLarge, ReadContext
+from huton.core.kv.queries import DirectQueryState, NeedsNode, Query, QueryTooLarge, ReadContext
 from huton.core.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 from huton.errors import RequestError, WrongType
 
@@ -56,9 +56,6 @@ CATCH_UP_WAIT_S: Final = 0.02
 
 CACHED_KEYS_MAX: Final = 1024
 """The maximum number of bucket records that are cached for one state."""
-
-DIRECT_PAGE_KEYS: Final = DIRECT_RECORDS_MAX // 2
-"""The keys in an iterator's page. The other half of the limit is left for deleted and expired keys."""
 
 SKIPPED_QUERIES: Final = 64
 """After a query has exceeded a limit, this many attempts with the same ``Query.direct_shape`` are declined at once.
@@ -139,9 +136,9 @@ class MappedReader:
         return True
 
     def _evaluate(self, state: _PublishedState, query: Query[R], shape: Hashable) -> R:
-        reader = _QueryState(state, self._lock)
+        reader = _QueryState(state, self._lock, query.direct_records())
         try:
-            return query.evaluate(ReadContext(reader, reader.now, state.revision, page_keys=DIRECT_PAGE_KEYS))
+            return query.evaluate(ReadContext(reader, reader.now, state.revision))
         except QueryTooLarge:
             if len(self._skips_left) >= LARGE_SHAPES_MAX:
                 self._skips_left.clear()
@@ -272,13 +269,13 @@ class _Changes:
         self.version += 1
         self.records.update(_decode_changes(payload))
 
-    def first_keys(self, start: bytes, stop: bytes | None, reverse: bool) -> list[bytes]:
-        """Return the keys of a range, or more of its first keys than a query may read."""
+    def first_keys(self, start: bytes, stop: bytes | None, reverse: bool, count: int) -> list[bytes]:
+        """Return the first *count* keys of a range."""
         keys, self._sorted = self._sorted or SortedKeys(), None  # An interrupt discards a partial update.
         if new_count := len(self.records) - len(keys):
             keys.add(list(islice(reversed(self.records), new_count)))
         self._sorted = keys
-        return list(islice(keys.between(start, stop, reverse), DIRECT_RECORDS_MAX + 1))
+        return list(islice(keys.between(start, stop, reverse), count))
 
 
 class _Subscription:
@@ -467,8 +464,9 @@ class _PublishedState:
 class _QueryState(DirectQueryState):
     """The ``StateReader`` of one query on *state*. It adds scans. *lock* is the reader's lock."""
 
-    def __init__(self, state: _PublishedState, lock: Lock) -> None:
-        super().__init__(state.cluster_time, boot_clock_ns() + state.clock_offset if state.clock_offset else 0)
+    def __init__(self, state: _PublishedState, lock: Lock, records_max: int) -> None:
+        now = boot_clock_ns() + state.clock_offset if state.clock_offset else 0
+        super().__init__(state.cluster_time, now, records_max)
         self._state, self._lock = state, lock
         self._deletions = 0
 
@@ -488,10 +486,13 @@ class _QueryState(DirectQueryState):
         if self._lock.locked():  # See ``MappedReader._catch_up``.
             raise Unreadable
         with self._lock:
-            keys = state.changes.first_keys(start, stop, reverse)
-        changes: Iterator[KeyChange] = ((key, state.read(key)) for key in keys)
-        for key, stored in merge_changes(changes, state.tree.scan(start, stop, reverse), reverse):
-            if (record := self._checked(key, stored)) is not None:
+            keys = state.changes.first_keys(start, stop, reverse, self._records_max + 1)  # More than it may read.
+        found: Iterator[KeyChange] = state.tree.scan(start, stop, reverse)
+        if keys:
+            found = merge_changes(zip(keys, map(state.read, keys), strict=True), found, reverse)
+        check = self._checked
+        for key, stored in found:
+            if (record := check(key, stored)) is not None:
                 yield key, record
             else:
                 self._deletions += 1

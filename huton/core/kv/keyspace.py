@@ -117,11 +117,9 @@ def get_entry(reader: StateReader, bucket: bytes, key: bytes, now: int = 0) -> K
     if bucket_record is None:
         return None
     record = reader.get(bucket_prefix(bucket_record, bucket) + key)
-    return (
-        None
-        if record is None or is_expired(record, reader.cluster_time)
-        else to_key_value(key, record, max(now, reader.cluster_time))
-    )
+    if record is None or (record[0] == _EXPIRING_SIZE and is_expired(record, reader.cluster_time)):
+        return None
+    return to_key_value(key, record, max(now, reader.cluster_time))
 
 
 def get_record(reader: StateReader, bucket: bytes, key: bytes) -> bytes | None:
@@ -162,10 +160,16 @@ def scan(
     """
     check_range(prefix, start, stop, limit)
     now = max(now, reader.cluster_time)
-    found = scan_range(reader, bucket, prefix, start, stop, reverse=reverse)
-    if strings_only:
-        found = filter(_holds_string, found)
-    return [to_key_value(key, record, now) for key, record in paced(islice(found, limit))]
+    if limit == 0:
+        return []
+    skip, stored = _stored_range(reader, bucket, prefix, start, stop, reverse=reverse)
+    entries: list[KeyValue] = []
+    for key, record in paced(filter(_holds_string, stored) if strings_only else stored):
+        if record[0] != _EXPIRING_SIZE or not is_expired(record, reader.cluster_time):
+            entries.append(to_key_value(key[skip:], record, now))
+            if len(entries) == limit:
+                break
+    return entries
 
 
 def _holds_string(item: tuple[bytes, bytes]) -> bool:
@@ -199,18 +203,53 @@ def scan_range(
 def _open_range(
     reader: StateReader, bucket: bytes, prefix: bytes, start: bytes | None, stop: bytes | None, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
+    skip, stored = _stored_range(reader, bucket, prefix, start, stop, reverse=reverse)
+    return map(partial(_without_prefix, skip), filter(partial(_is_live, reader.cluster_time), stored))
+
+
+def _stored_range(
+    reader: StateReader, bucket: bytes, prefix: bytes, start: bytes | None, stop: bytes | None, *, reverse: bool
+) -> tuple[int, Iterator[tuple[bytes, bytes]]]:
+    """Return the length of the bucket's prefix, and the state keys and records of a range, including expired ones."""
     bucket_record = reader.get_cached(b"b" + bucket)
     if bucket_record is None:
-        return iter(())
+        return 0, iter(())
     base = bucket_prefix(bucket_record, bucket)
     low = base + (prefix if start is None else max(prefix, start))
     high = prefix_end(base + prefix)
     if stop is not None:
         high = min(high, base + stop)
-    if low >= high:
-        return iter(())
-    live = filter(partial(_is_live, reader.cluster_time), reader.scan(low, high, reverse=reverse))
-    return map(partial(_without_prefix, len(base)), live)
+    return len(base), reader.scan(low, high, reverse=reverse) if low < high else iter(())
+
+
+def scan_page(
+    reader: StateReader,
+    bucket: bytes,
+    prefix: bytes,
+    start: bytes | None,
+    stop: bytes | None,
+    *,
+    reverse: bool,
+    keys_only: bool,
+    keys_max: int,
+    bytes_max: int,
+) -> tuple[list[tuple[bytes, bytes | None]], bool]:
+    """Return the first keys of a range with their values, and whether more follow; see ``PageQuery``."""
+    skip, stored = _stored_range(reader, bucket, prefix, start, stop, reverse=reverse)
+    items: list[tuple[bytes, bytes | None]] = []
+    for state_key, record in stored:
+        header_size = record[0]
+        if header_size == _EXPIRING_SIZE and is_expired(record, reader.cluster_time):
+            continue
+        key = state_key[skip:]
+        bytes_max -= len(key) + len(record)
+        if (bytes_max < 0 or len(items) >= keys_max) and items:
+            return items, True
+        if keys_only:
+            items.append((key, b""))
+        else:  # This inlines ``record_kind`` and ``record_payload``.
+            items.append((key, None if header_size and record[1] else record[header_size or _REVISIONS_SIZE :]))
+    return items, False
 
 
 def scan_records(reader: StateReader, bucket: bytes, start: bytes, stop: bytes | None) -> Iterator[bytes | None]:
@@ -417,6 +456,9 @@ def to_key_value(key: bytes, record: bytes, now: int) -> KeyValue:
 
     The remaining TTL is measured from *now*, a time on the cluster's replicated clock.
     """
+    if record[0] == _HEADER_SIZE and not record[1]:  # The usual case: a string without a TTL.
+        created, modified, version = REVISIONS.unpack_from(record, 2)
+        return KeyValue(key, record[_HEADER_SIZE:], created, modified, version)
     expiry = record_expiry(record)
     if record_kind(record):
         ttl = remaining_ns(expiry, now) / 1e9 or inf

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
+from operator import itemgetter
 from struct import Struct
 from typing import Final
 
@@ -42,6 +43,11 @@ def get_long(get: GetStored, key: bytes) -> bytes | None:
     """Return the value of the long *key*, or None. *get* must read all slots from the same transaction."""
     entry = _find_path(get, key)[-1][1]
     return entry[ENTRY_HEAD.size + len(key) :] if entry is not None and _unpack(entry) == (0, key) else None
+
+
+def has_long_key(items: list[Item]) -> bool:
+    """Return whether any of the stored *items*, of which there is at least one, stands for long keys."""
+    return max(map(len, map(itemgetter(0), items))) > PLAIN_KEY_BYTES_MAX
 
 
 def stored_ranges(start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes | None]]:

@@ -40,6 +40,11 @@ RELEASED: list[tuple[Query[Any], list[object], object]] = [
         [9, b"b", b"", b"c", None, False, False],
         [[[b"kept", b"1"]], False],
     ),
+    (
+        queries.PageQuery(b"b", b"", None, None, False, False, 1),
+        [9, b"b", b"", None, None, False, False, 1],
+        [[[b"brief", b"2"]], True],
+    ),
 ]
 
 

@@ -33,6 +33,7 @@ from huton.core.kv.queries import (
     DIRECT_BYTES_MAX,
     DIRECT_RECORDS_MAX,
     BucketsQuery,
+    DirectQueryState,
     EntriesQuery,
     PageQuery,
     ReadContext,
@@ -383,6 +384,7 @@ def test_queries_equal_those_of_the_node(store: Store, seed: int) -> None:
         for query in (
             scan(start[: rng.randrange(2)], rng.choice([None, 0, 3]), reverse=reverse),
             PageQuery(b"b", b"", start, stop, reverse, False),
+            PageQuery(b"b", b"", start, stop, reverse, False, 2),
             EntriesQuery(b"b", tuple(rng.sample(keys, 5))),
         ):
             assert store.reader.try_query(query, None) == query.evaluate(ReadContext(store.overlay, 0))
@@ -420,13 +422,15 @@ def test_scan_sees_one_state(store: Store, monkeypatch: pytest.MonkeyPatch, even
     store.write({b"a": b"old", b"c": b"old"})
     actions = [{"write": lambda: None, "read": store.reader.prefetch, "checkpoint": store.start_checkpoint}[event]]
 
-    def after_record(_: bytes) -> int:
+    check = DirectQueryState._checked
+
+    def after_record(state: DirectQueryState, key: bytes, record: bytes | None) -> bytes | None:
         if actions:
             store.write(dict.fromkeys([b"a", b"b", b"c", b"d"], b"new"))
             actions.pop()()
-        return 0
+        return check(state, key, record)
 
-    monkeypatch.setattr("huton.core.kv.queries.record_expiry", after_record)
+    monkeypatch.setattr(DirectQueryState, "_checked", after_record)
     found = store.reader.try_query(scan(), None)
 
     assert found is DECLINED if expected is None else [entry.value for entry in found] == [expected] * 4
