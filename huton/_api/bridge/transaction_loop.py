@@ -52,7 +52,7 @@ class TransactionLoop:
         self._is_running = self._was_interrupted = False
         transaction._buffer.reader = self
 
-    def run_sync(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call *function*, which uses the transaction's buffer. It must raise only huton's errors."""
         if not self._guard.is_open:  # This comes first, because a fork may have copied a held lock.
             self.check_usable()

@@ -44,7 +44,7 @@ from huton._util.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.core.kv.commands import Acquire
 from huton.core.kv.limits import check_revision
-from huton.core.kv.queries import FindQuery, Query, ReadContext, ReadPoint
+from huton.core.kv.queries import FindQuery, PageQuery, Query, ReadContext, ReadPoint
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, Overloaded
 
@@ -211,7 +211,8 @@ class LocalBackend(InProcessBackend):
 
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
-        result = self.try_query(query, since, may_scan=type(query) is FindQuery and self.guard.in_loop_thread)
+        is_short_scan = type(query) is FindQuery or (type(query) is PageQuery and query.limit is not None)
+        result = self.try_query(query, since, may_scan=is_short_scan and self.guard.in_loop_thread)
         if result is DECLINED:
             return await super().query(query, min_revision)
         await self.checkpoint()

@@ -29,6 +29,7 @@ from huton.core.kv.queries import (
     CountQuery,
     EntriesQuery,
     NeedsNode,
+    PageQuery,
     ScanQuery,
     ValueQuery,
 )
@@ -152,7 +153,7 @@ async def test_small_queries_follow_an_installed_snapshot(tmp_path: Path, caplog
         await until(lambda: try_count(node, revision) is not DECLINED, "the write to be applied")
         try_query, answers = backend.try_query, []
         with patch.object(
-            backend, "try_query", lambda query, _: answers.append(try_query(query, revision)) or answers[-1]
+            backend, "try_query", lambda query, _, **__: answers.append(try_query(query, revision)) or answers[-1]
         ):
             results = (
                 await bucket.ttl("old"),
@@ -280,7 +281,7 @@ class Rig:
         items = {PREFIX + key: value for key, value in records.items()}
         self.base = MemoryState({bucket_key(b"b"): BUCKET_COUNT.pack(1) + PREFIX, **items}, cluster_time=10)
         self.before_lookup = lambda: None
-        self.overlay = Overlay(SimpleNamespace(cluster_time=10, get=self.look_up))
+        self.overlay = Overlay(SimpleNamespace(cluster_time=10, get=self.look_up, scan=self.base.scan))
         self.raft = SimpleNamespace(applied=1, may_read_alone=True, trusted_clock_offset=clock_offset)
         sessions = SimpleNamespace(running_revision=0)
         self.replica = SimpleNamespace(raft=self.raft, overlay=self.overlay, sessions=sessions, revision=5)
@@ -355,6 +356,19 @@ def test_only_the_node_expires_a_key(monkeypatch, read, clock_offset) -> None:
 
     live = [DECLINED, DECLINED, b"v"] if clock_offset else [b"v" if read is Rig.get else DECLINED] * 3
     assert results == [None, None, *live]
+
+
+def test_page_in_the_loop_leaves_a_due_expiry_to_the_node(monkeypatch) -> None:
+    """The state's time is 10, and the clock says 50."""
+    records = {b"a": record(b"1"), b"b": record(b"2", 10), b"c": record(b"3", 51), b"d": record(b"4", 50)}
+    rig = Rig(monkeypatch, records, -50)
+
+    pages = [
+        rig.reads.try_query(PageQuery(b"b", b"", None, stop, False, False, 16), None, may_scan=True)
+        for stop in (b"d", None)
+    ]
+
+    assert pages == [([(b"a", b"1"), (b"c", b"3")], False), DECLINED]
 
 
 def test_collections_and_scans_are_left_to_the_node(monkeypatch) -> None:
