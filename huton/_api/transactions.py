@@ -19,7 +19,7 @@ from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.transaction_bucket import TransactionBucket
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import Fence, FencingToken, fencing_condition
-from huton._runtime.backend.interface import NodeBackend, TransactionBackend
+from huton._runtime.backend.interface import TransactionBackend
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
@@ -27,7 +27,6 @@ from huton._util.signatures import TupleK
 from huton.core.kv.commands import (
     check_bucket_name,
 )
-from huton.core.kv.queries import Query
 
 if TYPE_CHECKING:
     from huton._api.within import AwaitedTransaction
@@ -35,11 +34,6 @@ if TYPE_CHECKING:
 __all__ = ["Transaction", "TransactionBucket"]
 
 V = TypeVar("V")
-
-
-async def await_query_at(backend: NodeBackend, query: Query[V], revision: int) -> V:
-    """Like ``TransactionBackend.query_at``, for a task in the node's event loop."""
-    return await backend.query(query, revision) if backend.is_remote else backend.query_at(query, revision)
 
 
 @public("huton")

@@ -19,8 +19,8 @@ from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton._api.bucket import Bucket
 from huton._api.bypass import check_forwarded, current_scope
 from huton._api.locks import Lock, LockBlock, leadership_terms
-from huton._api.transactions import Transaction, await_query_at
-from huton._runtime.backend.interface import NodeBackend
+from huton._api.transactions import Transaction
+from huton._runtime.backend.interface import NodeBackend, await_query_at
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton._util.exception_groups import leaves

@@ -10,12 +10,12 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from huton._api.bridge.forks import PINNED_MESSAGE, pin_to_process
 from huton._api.bridge.trio_thread import Loop, run_in_task, timeout_error
-from huton._api.transactions import Transaction, await_query_at
-from huton._runtime.backend.interface import NodeBackend
+from huton._api.transactions import Transaction
+from huton._runtime.backend.interface import NodeBackend, await_query_at
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.queries import Query
@@ -44,7 +44,7 @@ class TransactionLoop:
         self.node_loop: Final = loop
         self.new_waiter, self.submit = loop.new_waiter, loop.submit
         self.call_soon, self.cancel = loop.call_soon, loop.cancel
-        self._backend: Final[Any] = transaction._buffer._backend
+        self._backend: Final = cast("Any", transaction._buffer._backend)
         self._guard: Final = self._backend.guard
         self._lock: Final = threading.RLock()  # A signal handler may make a call during another.
         # The running call's timeout, and the time at which it expires.
@@ -119,7 +119,7 @@ class TransactionLoop:
         return result
 
     def query_at(self, query: Query[T], revision: int) -> T:
-        """Answer a query of the running call; see ``TransactionBackend.query_at``."""
+        """Answer a query of the running call; see ``TransactionReader.query_at``."""
         try:
             return self._ask(query, revision)
         except InvalidRequest:

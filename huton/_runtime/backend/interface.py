@@ -327,3 +327,8 @@ class Cursor(Protocol):
     def close(self) -> None:
         """Stop the watch. Idempotent."""
         ...
+
+
+async def await_query_at(backend: NodeBackend, query: Query[R], revision: int) -> R:
+    """Like ``TransactionReader.query_at``, for a task in the node's event loop."""
+    return await backend.query(query, revision) if backend.is_remote else backend.query_at(query, revision)
