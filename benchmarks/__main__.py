@@ -164,13 +164,31 @@ def django_(rounds: int, seconds: float, directory: Path | None, json_file: Path
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
+@main.command("sqlite", epilog="\b\nExample:\n  python -m benchmarks sqlite --rounds 15")
+@rounds_option(default=9)
+@seconds_option(default=0.1)
+@directory_option
+@json_option
+def sqlite_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
+    """Compare scans, and transactions on threads, asyncio and trio, with SQLite.
+
+    Requires the packages from `pip install --group bench`.
+    """
+    from benchmarks.sqlite import measure_sqlite  # It needs anyio.
+
+    with _work_directory(directory) as work_dir:
+        cases = measure_sqlite(work_dir, rounds, seconds)
+    click.echo("\n".join(format_reads(cases)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
 @main.command("reads", epilog="\b\nExample:\n  python -m benchmarks reads --rounds 15")
 @rounds_option(default=9)
 @seconds_option(default=0.1)
 @directory_option
 @json_option
 def reads_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
-    """Compare small reads and cache hits with diskcache, SQLite and Redis.
+    """Compare small reads and cache hits with diskcache and Redis.
 
     Requires redis-server, and the packages from `pip install --group bench`.
     """

@@ -1,10 +1,9 @@
-"""Compare everyday reads on a shared directory with diskcache, SQLite and Redis, and cache hits on a cluster member."""
+"""Compare everyday reads on a shared directory with diskcache and Redis, and cache hits on a cluster member."""
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import partial
 from importlib.util import find_spec
 from itertools import count, cycle
@@ -29,13 +28,17 @@ STALENESS_S: Final = 1
 Call = Callable[[], object]
 
 
-class _Case(NamedTuple):
-    """Two calls to compare. *preparations* run before each of those calls, and are not timed."""
+class Case(NamedTuple):
+    """Two calls to compare. *preparations* run before each of those calls, and are not timed.
+
+    Each call makes *repeats* operations, and the result is the time of one.
+    """
 
     name: str
     ours: Call
     peer: Call
     preparations: tuple[Call, Call] = (lambda: None, lambda: None)
+    repeats: int = 1
 
 
 def measure_reads(directory: Path, rounds: int, seconds: float) -> dict[str, Any]:
@@ -51,13 +54,13 @@ def measure_reads(directory: Path, rounds: int, seconds: float) -> dict[str, Any
         stack.callback(stop_shared_node, directory / "huton")
         node = stack.enter_context(huton.sync.open(directory / "huton"))
         return {
-            case.name: _measure(case, rounds, seconds)
+            case.name: measure_case(case, rounds, seconds)
             for group in (_key_cases, _collection_cases, _cache_cases)
             for case in group(stack, node, directory)
         }
 
 
-def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[_Case]:
+def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[Case]:
     import diskcache
 
     bucket, key = node.bucket("keys"), cycle(Random(1).sample(KEYS, len(KEYS))).__next__
@@ -67,16 +70,8 @@ def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iter
     with cache.transact():
         for each in KEYS:
             cache.set(each, VALUE, TTL_S)
-    database = stack.enter_context(closing(sqlite3.connect(directory / "sqlite")))
-    database.executescript("pragma journal_mode=wal; create table t(k primary key, v) without rowid")
-    with database:
-        database.executemany("insert into t values(?, ?)", [(each, VALUE) for each in KEYS])
     for each in KEYS:  # The reader catches up with the node.
         bucket.get(each)
-
-    def select_ten() -> object:
-        prefix = key()[:-1]
-        return database.execute("select * from t where k >= ? and k < ?", (prefix, prefix + b"~")).fetchall()
 
     def transact(name: str) -> object:
         return node.transact(lambda transaction: list(map(transaction.bucket(name).get, KEYS[:100])))
@@ -84,22 +79,20 @@ def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iter
     def write_five(size: int) -> None:
         node.bucket("pages").set_many({key(): bytes(size) for _ in range(5)})
 
-    yield _Case("`len` / diskcache", partial(len, bucket), partial(len, cache))
-    yield _Case("`ttl` / diskcache's `get`", lambda: bucket.ttl(key()), lambda: cache.get(key()))
-    yield _Case("`get_entry` / diskcache's `get`", lambda: bucket.get_entry(key()), lambda: cache.get(key()))
-    yield _Case(
+    yield Case("`len` / diskcache", partial(len, bucket), partial(len, cache))
+    yield Case("`ttl` / diskcache's `get`", lambda: bucket.ttl(key()), lambda: cache.get(key()))
+    yield Case("`get_entry` / diskcache's `get`", lambda: bucket.get_entry(key()), lambda: cache.get(key()))
+    yield Case(
         "`get_many` of 10 / diskcache",
         lambda: bucket.get_many([key() for _ in range(10)]),
         lambda: [cache.get(key()) for _ in range(10)],
     )
-    yield _Case("a prefix of 10 keys / SQLite", lambda: list(bucket.items(key()[:-1])), select_ten)
-    yield _Case("an iterator's first key / SQLite's 10 keys", lambda: next(bucket.keys(start=key())), select_ten)
-    yield _Case("a transaction's 100 reads with a TTL / without", lambda: transact("keys"), lambda: transact("lasting"))
+    yield Case("a transaction's 100 reads with a TTL / without", lambda: transact("keys"), lambda: transact("lasting"))
     get, writes = partial(bucket.get, KEYS[0]), (partial(write_five, 10_000), partial(write_five, 100))
-    yield _Case("`get` after 50 KB of writes / after 500 bytes", get, get, writes)
+    yield Case("`get` after 50 KB of writes / after 500 bytes", get, get, writes)
 
 
-def _collection_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[_Case]:
+def _collection_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[Case]:
     import redis
 
     (directory / "redis").mkdir()
@@ -112,13 +105,13 @@ def _collection_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) 
     members.update(fields)
     ranking.update(scores)
     client.pipeline().hset("dict", mapping=fields).sadd("set", *fields).zadd("ranking", scores).execute()
-    yield _Case("a field of a dict / Redis", lambda: mapping[field()], lambda: client.hget("dict", field()))
-    yield _Case("a member of a set / Redis", lambda: field() in members, lambda: client.sismember("set", field()))
+    yield Case("a field of a dict / Redis", lambda: mapping[field()], lambda: client.hget("dict", field()))
+    yield Case("a member of a set / Redis", lambda: field() in members, lambda: client.sismember("set", field()))
     top_ten = partial(client.zrevrange, "ranking", 0, 9, withscores=True)
-    yield _Case("the top 10 of a ranking / Redis", partial(ranking.top, 10), top_ten)
+    yield Case("the top 10 of a ranking / Redis", partial(ranking.top, 10), top_ten)
 
 
-def _cache_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[_Case]:
+def _cache_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iterator[Case]:
     from django.conf import settings
 
     settings.configure()
@@ -140,36 +133,37 @@ def _cache_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> It
 
     single, peer = django_cache(directory / "huton"), DjangoCache(str(directory / "django"), {})
     peer.set_many(items, TTL_S)
-    yield _Case("Django's `get_many` / diskcache", partial(single.get_many, items), partial(peer.get_many, items))
+    yield Case("Django's `get_many` / diskcache", partial(single.get_many, items), partial(peer.get_many, items))
     square, number = memoized(node), count().__next__
     peer_square = stack.enter_context(Cache(directory / "results")).memoize(expire=TTL_S)(_square)
     hit = partial(square, 1)
-    yield _Case("a `memoize` hit / diskcache", hit, partial(peer_square, 1))
-    yield _Case("a `memoize` miss / diskcache", lambda: square(number()), lambda: peer_square(number()))
+    yield Case("a `memoize` hit / diskcache", hit, partial(peer_square, 1))
+    yield Case("a `memoize` miss / diskcache", lambda: square(number()), lambda: peer_square(number()))
 
     (directory / "cluster").mkdir()
     config = attrs.evolve(stack.enter_context(embedded_member_cluster(directory / "cluster"))[0], shared=True)
     stack.callback(stop_shared_node, config.data_dir)
     member = stack.enter_context(huton.sync.open_node(config))
     member.wait_ready()
-    yield _Case("a `memoize` hit on a member / on a single node", partial(memoized(member), 1), hit)
-    yield _Case("the same with `max_staleness`", partial(memoized(member, STALENESS_S), 1), hit)
+    yield Case("a `memoize` hit on a member / on a single node", partial(memoized(member), 1), hit)
+    yield Case("the same with `max_staleness`", partial(memoized(member, STALENESS_S), 1), hit)
     local = django_cache(config.data_dir, max_staleness=STALENESS_S)
-    yield _Case("the same for Django's `get`", partial(local.get, "1"), partial(single.get, "1"))
+    yield Case("the same for Django's `get`", partial(local.get, "1"), partial(single.get, "1"))
 
 
 def _square(number: int) -> int:
     return number * number
 
 
-def _measure(case: _Case, rounds: int, seconds: float) -> dict[str, float]:
+def measure_case(case: Case, rounds: int, seconds: float) -> dict[str, float]:
+    """Return the median times of *case* in µs, and the median of their ratios."""
     times = [
         (_time_us(case.ours, case.preparations[0], seconds), _time_us(case.peer, case.preparations[1], seconds))
         for _ in range(rounds + 1)
     ][1:]  # The first round only warms the caches.
     return {
-        "us": round(median(ours for ours, _ in times), 1),
-        "peer_us": round(median(peer for _, peer in times), 1),
+        "us": round(median(ours for ours, _ in times) / case.repeats, 1),
+        "peer_us": round(median(peer for _, peer in times) / case.repeats, 1),
         "ratio": round(median(ours / peer for ours, peer in times), 2),
     }
 
@@ -186,7 +180,7 @@ def _time_us(call: Call, prepare: Call, seconds: float) -> float:
 
 
 def format_reads(cases: Mapping[str, Any]) -> list[str]:
-    """Return the result of ``measure_reads`` as the lines of a Markdown table."""
+    """Return the results of ``measure_case``, by name, as the lines of a Markdown table."""
     rows = [
         f"| {name} | {row['us']:,.1f} | {row['peer_us']:,.1f} | {row['ratio']:.2f} |" for name, row in cases.items()
     ]
