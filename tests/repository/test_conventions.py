@@ -76,6 +76,8 @@ IO_MODULES: Final = (
     *("_api/queues/job.py", "_api/queues/failures.py", "_api/queues/child_signals.py"),
     # The simulator has its own pacer, and uses only ``DirectRunner``, so it needs neither the clock nor the threads.
     *("_util/pacing.py", "_runtime/eventloop/slices.py"),
+    # Only ``create_index`` needs trio, to wait for a build. ``datetime`` and ``uuid`` supply the types of fields.
+    "_api/indexes.py",
     # Its lock only separates the whole runs of different threads.
     "sim/limits.py",
     # These modules use ``datetime.timedelta``, which is not a clock.
@@ -159,6 +161,7 @@ SIMULATED: Final = sorted(
             "_runtime/backend/monitoring/connection_stats.py",
             "_runtime/backend/leases/lock_lease.py",
             "_runtime/backend/fencing.py",
+            "_runtime/backend/transactions/index_lookups.py",
             "_runtime/backend/transactions/tracked_entries.py",
             "_runtime/backend/transactions/transaction_buffer.py",
             "_runtime/eventloop/coroutines.py",
