@@ -12,7 +12,7 @@ from huton._util.cli_output import exit_with_error
 from huton._util.text import escape_controls
 from huton._util.version import DATA_VERSION, oldest_release
 from huton.cli.client.http_client import NodeClient, decode_bytes_field
-from huton.cli.commands.keys import escape_bytes
+from huton.cli.key_text import escape_bytes
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import BUCKET_DEFAULT, client_options, word_for_node
