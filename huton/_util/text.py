@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import unicodedata
-from typing import Final
+from typing import Any, Final
 
 NOT_TEXT: Final = re.compile(r"[\x00\udc80-\udcff]")
 """Matches an invalid byte in "surrogateescape" form, or NUL. UTF-16 can be valid UTF-8, but then has NULs."""
@@ -77,6 +77,14 @@ def format_duration(seconds: float, *, precise: bool = False) -> str:
 def format_size(size: float) -> str:
     """Return a rounded number of bytes, such as "1.5 MiB"."""
     return f"{size / (1 << 30):,.2f} GiB" if size >= 1 << 30 else f"{size / (1 << 20):,.1f} MiB"
+
+
+def pair_to_json_fields(key: bytes, value: bytes) -> dict[str, Any]:
+    """Return ``bytes_to_json_field`` of both *key* and *value*. This is faster if they are text."""
+    try:
+        return {"key": key.decode(), "value": value.decode()}
+    except UnicodeError:
+        return bytes_to_json_field("key", key) | bytes_to_json_field("value", value)
 
 
 def bytes_to_json_field(name: str, data: bytes, encoding: str = "utf-8") -> dict[str, str]:

@@ -8,9 +8,8 @@ import attrs
 
 from huton._runtime.backend.submit import ReadWriteBackend, linearizable_state
 from huton.core.kv.commands import check_range
-from huton.core.kv.entry import KeyValue, string_size
-from huton.core.kv.keyspace import scan
-from huton.core.statemachine import StateReader
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import record_kind, scan_range, to_key_value
 
 if TYPE_CHECKING:
     from huton._server.common.reply_budget import ReplyLimiter
@@ -18,9 +17,6 @@ if TYPE_CHECKING:
 
 PAGE_BYTES_MAX: Final = 4 << 20
 """A page of scan results ends early once its keys and values reach this total size."""
-
-SCAN_BATCH_ENTRIES: Final = 32
-"""The number of entries fetched at a time. It is small because the values' sizes are unknown before the fetch."""
 
 
 @attrs.frozen(kw_only=True)
@@ -88,33 +84,15 @@ async def read_page(
     return page
 
 
-def _read(backend: ReadWriteBackend, bucket: bytes, key_range: KeyRange, limit: int) -> ScanPage:
-    state, now = backend.state(), backend.cluster_time
+def _read(backend: ReadWriteBackend, bucket: bytes, keys: KeyRange, limit: int) -> ScanPage:
+    state = backend.state()
+    now, size = max(backend.cluster_time, state.cluster_time), 0
     entries: list[KeyValue] = []
-    size = 0
-    while size < PAGE_BYTES_MAX:
-        # Fetch one extra entry to find out whether more follow.
-        wanted = min(SCAN_BATCH_ENTRIES, limit + 1 - len(entries))
-        found = _scan(state, bucket, key_range, wanted, now)
-        entries += found
-        if len(entries) > limit:
-            return ScanPage(entries[:limit], True)
-        if len(found) < wanted:
-            return ScanPage(entries, False)
-        size += sum(len(entry.key) + string_size(entry) for entry in found)
-        key_range = key_range.after(entries[-1].key)
-    return ScanPage(entries, bool(_scan(state, bucket, key_range, 1, now)))
-
-
-def _scan(state: StateReader, bucket: bytes, key_range: KeyRange, limit: int, now: int) -> list[KeyValue]:
-    return scan(
-        state,
-        bucket,
-        key_range.prefix,
-        start=key_range.start,
-        stop=key_range.stop,
-        limit=limit,
-        reverse=key_range.reverse,
-        now=now,
-        strings_only=key_range.strings_only,
-    )
+    for key, record in scan_range(state, bucket, keys.prefix, keys.start, keys.stop, reverse=keys.reverse):
+        if keys.strings_only and record_kind(record):
+            continue
+        if len(entries) == limit or size >= PAGE_BYTES_MAX:
+            return ScanPage(entries, True)
+        entries.append(to_key_value(key, record, now))
+        size += len(key) + len(record)
+    return ScanPage(entries, False)

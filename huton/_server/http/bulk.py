@@ -18,7 +18,7 @@ from huton._server.common.paging import KeyRange, read_page
 from huton._server.common.reply_budget import get_reply_budget
 from huton._server.http.messages import HttpProblem, Request, Response, json_response
 from huton._util.pacing import pace, paced
-from huton._util.text import bytes_to_json_field
+from huton._util.text import bytes_to_json_field, pair_to_json_fields
 from huton.core.kv.commands import (
     KEYS_MAX,
     SetWithOptions,
@@ -69,18 +69,17 @@ async def list_keys(context: ServerContext, request: Request) -> Response:
 def entry_json(state: StateReader, bucket: bytes, entry: KeyValue) -> dict[str, object]:
     """Return *entry*, which was read from *bucket* in *state*, as JSON. A collection is described, without elements."""
     record = None if entry.length is None else get_record(state, bucket, entry.key)
-    return {
-        **bytes_to_json_field("key", entry.key),
-        **(
-            bytes_to_json_field("value", entry.value)
-            if record is None
-            else {"type": entry.type, "length": entry.length, "size": value_size(record)}
-        ),
-        "create_revision": entry.create_revision,
-        "mod_revision": entry.mod_revision,
-        "version": entry.version,
-        "ttl": None if entry.ttl == inf else entry.ttl,
-    }
+    fields: dict[str, object]
+    if record is None:
+        fields = pair_to_json_fields(entry.key, entry.value)
+    else:
+        description = {"type": entry.type, "length": entry.length, "size": value_size(record)}
+        fields = {**bytes_to_json_field("key", entry.key), **description}
+    fields["create_revision"] = entry.create_revision
+    fields["mod_revision"] = entry.mod_revision
+    fields["version"] = entry.version
+    fields["ttl"] = None if entry.ttl == inf else entry.ttl
+    return fields
 
 
 # ---------------------------------------------------------------------- writing
@@ -118,14 +117,11 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
     """Set the keys that the request body lists, in one atomic write."""
     (name,) = request.path_parameters
     request.query.reject_unknown()
-    bucket, entries = check_bucket_name(name), await TaskRunner().run(lambda: _parse_entries(request.body))
-    # Validate all entries before writing any.
-    check_items({key: value for key, (value, _) in entries.items()}, context.backend.value_bytes_max)
-    by_ttl: _ItemsByTtl = {}
-    for key, (value, ttl) in entries.items():
-        by_ttl.setdefault(ttl, {})[key] = value
+    bucket, by_ttl = check_bucket_name(name), await TaskRunner().run(lambda: _parse_entries(request.body))
     backend, transaction = context.backend, None
     if len(by_ttl) > 1:
+        for items in by_ttl.values():  # ``put`` validates only its own items.
+            check_items(items, backend.value_bytes_max)
         transaction = await TaskRunner().run(lambda: _as_transaction(bucket, by_ttl))
     if transaction is None:
         revision = await _put_each(backend, bucket, by_ttl)
@@ -171,14 +167,15 @@ async def _put_each(backend: WriteBackend, bucket: bytes, by_ttl: _ItemsByTtl) -
     return max(revisions)
 
 
-def _parse_entries(body: bytes) -> dict[bytes, tuple[bytes, int | None]]:
-    """Map each key in *body* to its value and TTL in nanoseconds. For a duplicate key, the last line wins.
+def _parse_entries(body: bytes) -> _ItemsByTtl:
+    """Group the keys and values in *body* by their TTL in nanoseconds. For a duplicate key, the last line wins.
 
     Raises:
         HttpProblem: a line is not a valid entry.
         InvalidRequest: there are too many lines, or a TTL is invalid.
     """
-    found: dict[bytes, tuple[bytes, int | None]] = {}
+    values: dict[bytes, bytes] = {}
+    ttls: dict[bytes, int | None] = {}
     for number, entry in decode_json_lines(body, _ENTRY_DECODER):
         key, value = entry.key_and_value
         if key is None or value is None:
@@ -187,8 +184,15 @@ def _parse_entries(body: bytes) -> dict[bytes, tuple[bytes, int | None]]:
                 "bad-request",
                 f"line {number}: expected one of key and key_base64, and one of value and value_base64",
             )
-        found[key] = value, entry.ttl_ns
-    return found
+        values[key] = value
+        if ttls or entry.ttl is not None:
+            ttls[key] = entry.ttl_ns
+    if not ttls:
+        return {None: values}
+    by_ttl: _ItemsByTtl = {}
+    for key, value in values.items():
+        by_ttl.setdefault(ttls.get(key), {})[key] = value
+    return by_ttl
 
 
 def decode_json_lines(body: bytes, decoder: msgspec.json.Decoder[G]) -> Iterator[tuple[int, G]]:
@@ -209,7 +213,7 @@ def decode_json_lines(body: bytes, decoder: msgspec.json.Decoder[G]) -> Iterator
         pace(10)
         if lines > KEYS_MAX:
             raise InvalidRequest(f"more than {KEYS_MAX} lines in one request")
-        if not line.strip():
+        if line.isspace():
             continue
         try:
             entry = decoder.decode(line)

@@ -26,7 +26,7 @@ import attrs
 
 from huton._util.security.keys import KeyContext, explain_key_failure
 from huton._util.system.terminal import encode_argument
-from huton._util.text import bytes_to_json_field, escape_controls
+from huton._util.text import escape_controls, pair_to_json_fields
 from huton._util.version import OLDEST_PEER_RELEASE
 from huton.config import Address
 from huton.errors import (
@@ -101,8 +101,7 @@ class KeyValuePair:
     def to_json(self) -> dict[str, object]:
         """Return the pair as an entry of the HTTP API's key listing."""
         return {
-            **bytes_to_json_field("key", self.key),
-            **bytes_to_json_field("value", self.value),
+            **pair_to_json_fields(self.key, self.value),
             **{name: self.revisions.get(name) for name in _REVISION_HEADERS},
             "ttl": self.ttl,
         }
@@ -239,14 +238,11 @@ class NodeClient:
             InvalidRequest: a pair exceeds a limit. Nothing was written.
             OutcomeUnknown: some pairs may have been written, or may still be.
         """
-        lines = [
-            {
-                **bytes_to_json_field("key", pair.key),
-                **bytes_to_json_field("value", pair.value),
-                **({} if pair.ttl is None else {"ttl": pair.ttl}),
-            }
-            for pair in pairs
-        ]
+        lines = []
+        for pair in pairs:
+            lines.append(line := pair_to_json_fields(pair.key, pair.value))
+            if pair.ttl is not None:
+                line["ttl"] = pair.ttl
         self._put_lines(_keys_path(bucket), lines)
 
     def add_elements(self, bucket: str, lines: Iterable[Mapping[str, object]]) -> None:
@@ -259,8 +255,9 @@ class NodeClient:
         self._put_lines(f"{_keys_path(bucket).removesuffix('keys')}elements", lines)
 
     def _put_lines(self, target: str, lines: Iterable[Mapping[str, object]]) -> None:
-        body = "\n".join(json.dumps(line, ensure_ascii=False) for line in lines).encode()
-        self._parse_revision(self._request("PUT", target, body))
+        import msgspec  # slow to import
+
+        self._parse_revision(self._request("PUT", target, msgspec.json.Encoder().encode_lines(lines)))
 
     def elements(self, bucket: str, key: bytes, cursor: str = "") -> dict[str, Any] | None:
         """Return one page of ``/v1/buckets/{bucket}/keys/{key}/elements``, or None if the key does not exist.

@@ -303,13 +303,14 @@ def _counted(pairs: Iterable[KeyValuePair], progress: Progress) -> Iterator[KeyV
 def _write_lines(lines: Iterable[str], encoding: str) -> None:
     # An incremental encoder writes the byte-order mark, if the encoding has one, only once.
     encoder = codecs.getincrementalencoder(encoding)()
-    chunk = bytearray()
+    chunk, size = [], 0
     for line in lines:
-        chunk += encoder.encode(line)
-        if len(chunk) >= CHUNK_BYTES:
-            write_stdout(chunk)
-            chunk.clear()
-    write_stdout(chunk)
+        chunk.append(line)
+        size += len(line)
+        if size >= CHUNK_BYTES:
+            write_stdout(encoder.encode("".join(chunk)))
+            chunk, size = [], 0
+    write_stdout(encoder.encode("".join(chunk)) if chunk else b"")
 
 
 @click.command(
@@ -595,12 +596,13 @@ class _BatchWriter:
     def flush(self) -> None:
         """Write the buffered rows to the agent. Raises the same errors as ``add``."""
         rows, self._rows, self._bytes = self._rows, [], 0
+        pairs = [pair for _, pair in rows]
         if len(rows) > 1:
             try:
-                if any(isinstance(pair, ElementRow) for _, pair in rows):
-                    self._client.add_elements(self._bucket, [request_line(pair) for _, pair in rows])
+                if ElementRow in map(type, pairs):
+                    self._client.add_elements(self._bucket, map(request_line, pairs))
                 else:
-                    self._client.set_many(self._bucket, [pair for _, pair in rows])
+                    self._client.set_many(self._bucket, pairs)
             except InvalidRequest:
                 pass  # Retry row by row, to find the invalid one.
             else:

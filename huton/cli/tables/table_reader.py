@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing
 from math import inf, isinf
+from types import NoneType
 from typing import Any, Final, TextIO
 
 import msgspec
@@ -104,6 +105,9 @@ def _to_rows(
         if columns.ttl in record:
             ttl_missing = False
             report.layout["ttl"] = f"column {columns.ttl!r}"
+        if not (ttl_missing or buffered):
+            yield line, pair
+            continue
         buffered.append((line, pair))
         buffered_bytes += len(pair.key) + len(pair.value)
         if not ttl_missing or len(buffered) > BUFFERED_ROWS_MAX or buffered_bytes > BUFFERED_BYTES_MAX:
@@ -194,7 +198,7 @@ def _parse_score(line: int, record: Record) -> float | str:
 
 
 def _to_pair(line: int, record: Record, columns: Columns) -> KeyValuePair:
-    if not (columns.has_tuple_keys or isinstance(record.get(columns.key), str | None)):
+    if not (columns.has_tuple_keys or isinstance(record.get(columns.key), (str, NoneType))):
         raise BadRow(line, f"{columns.key} must be a string or a number")
     key = _cell_bytes(line, record, columns.key)
     if columns.has_tuple_keys:
@@ -210,7 +214,8 @@ def _to_pair(line: int, record: Record, columns: Columns) -> KeyValuePair:
         value = _encode(line, columns.value, record[columns.value], as_json=True)
     else:
         value = _cell_bytes(line, record, columns.value)
-    return KeyValuePair(key, value, None if columns.ttl is None else _parse_ttl(line, record, columns.ttl))
+    ttl = _parse_ttl(line, record, columns.ttl) if columns.ttl is not None and columns.ttl in record else None
+    return KeyValuePair(key, value, ttl)
 
 
 def _parse_ttl(line: int, record: Record, name: str) -> float | None:
@@ -240,6 +245,8 @@ def _cell_bytes(line: int, record: Record, name: str) -> bytes:
     """Return the bytes of the column *name*, given either as text or as base64 in ``NAME_base64``."""
     base64_name = f"{name}_base64"
     cell = record.get(name)
+    if isinstance(cell, str) and cell.isascii() and record.get(base64_name, "") == "":
+        return cell.encode()  # The usual case needs none of the checks below.
     if cell is None and record.get(base64_name) is None:
         if name in record:
             raise BadRow(line, f"{name} is null; only a value can be null, with --json-values")

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from math import ceil
 from typing import Final, Literal
 
-from huton._util.text import bytes_to_json_field
+from huton._util.text import bytes_to_json_field, pair_to_json_fields
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.tables.element_rows import ElementRow
 from huton.cli.tables.table_records import ELEMENT_FIELDS
@@ -66,7 +66,7 @@ def csv_lines(
             _escape_formula(record, "value", row.value, delimiter)
             if isinstance(row, ElementRow):
                 _escape_formula(record, "member", row.member, delimiter)
-        writer.writerow([record.get(name, "") for name in header])
+        writer.writerow(map(record.get, header))
         yield line.text
 
 
@@ -87,6 +87,8 @@ def _escape_formula(record: dict[str, str | float], name: str, data: bytes, deli
 def _is_formula(text: str, delimiter: str) -> bool:
     if _FORMULA.match(text):
         return not _NUMBER.fullmatch(text)
+    if text.isascii() and not ("=" in text or "+" in text or "-" in text or "@" in text):
+        return False  # The patterns below need a sign, and are several times slower.
     if _FORMULA_ON_NEW_LINE.search(text):
         return True
     # A cell that contains the file's own delimiter is quoted, and is not split there.
@@ -95,8 +97,9 @@ def _is_formula(text: str, delimiter: str) -> bool:
 
 def json_lines(rows: Iterable[KeyValuePair], *, encoding: str) -> Iterator[str]:
     """Yield *rows* as JSON objects, one per line. Text that *encoding* cannot represent is written in base64."""
+    encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
     for row in rows:
-        yield json.dumps(to_record(row, encoding), ensure_ascii=False, separators=(",", ":")) + "\n"
+        yield encode(to_record(row, encoding)) + "\n"
 
 
 class _LineBuffer:
@@ -110,13 +113,17 @@ class _LineBuffer:
 
 def to_record(row: KeyValuePair, encoding: str) -> dict[str, str | float]:
     """Return the cells of *row* by their columns. Text that *encoding* cannot represent is written in base64."""
-    record: dict[str, str | float] = {**bytes_to_json_field("key", row.key, encoding)}
-    if isinstance(row, ElementRow):
-        record |= {"type": row.type, **bytes_to_json_field("member", row.member, encoding)}
-        if row.score is not None:
-            record["score"] = row.score
-    if not isinstance(row, ElementRow) or row.has_value:
-        record |= bytes_to_json_field("value", row.value, encoding)
+    record: dict[str, str | float]
+    if encoding == "utf-8" and not isinstance(row, ElementRow):
+        record = pair_to_json_fields(row.key, row.value)
+    else:
+        record = {**bytes_to_json_field("key", row.key, encoding)}
+        if isinstance(row, ElementRow):
+            record |= {"type": row.type, **bytes_to_json_field("member", row.member, encoding)}
+            if row.score is not None:
+                record["score"] = row.score
+        if not isinstance(row, ElementRow) or row.has_value:
+            record |= bytes_to_json_field("value", row.value, encoding)
     if row.ttl is not None:
         # Use whole seconds, since some locales read 3.600 as 3600. Round up so that no key expires early.
         record["ttl"] = ceil(row.ttl)
