@@ -14,7 +14,7 @@ import pytest
 
 from huton.core.raft.types import DATA_VERSION
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.releases import AGENT, LAST_DATA_VERSION, released_python
+from tests.support.releases import AGENT, LAST_DATA_VERSION, create_released_directory, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.cluster.upgrades import at_newest_version, data_version, replace, start
 
@@ -186,7 +186,8 @@ def test_runs_leave_the_slot_records_in_order(old, run, cause):
     assert run([sys.executable], "enqueue(range(6, 9)); work(); count_slot_records()") == [*one_by_one(9), 0]
 
 
-def test_workers_run_the_limited_tasks_of_both_producers(old, run):
+def test_workers_run_the_limited_tasks_of_both_producers(old, run, tmp_path):
+    create_released_directory(tmp_path / "data")
     new = [sys.executable]
     for worker, other in ((old, new), (new, old)):
         run(other, "enqueue(range(3))")
