@@ -132,7 +132,7 @@ class KeyValueGrowth:
         if self._state.get_cached(LAST_INDEX_KEY) is None and not self._recent_indexes:
             return False
         try:
-            return any(map(self._count_indexes, set(map(_name, map(_decode_head, commands)))))
+            return any(map(self._count_indexes, dict.fromkeys(map(_name, map(_decode_head, commands)))))
         except msgspec.DecodeError:
             return True
 
