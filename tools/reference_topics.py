@@ -55,7 +55,7 @@ In the signatures, `V` is the type of the values and `K` that of the keys; both 
 
 {{contents}}
 
-::: huton Bucket CodedBucket KeyValue Entry Codec BucketUsage Memoizer Memoized AsyncMemoized
+::: huton Bucket CodedBucket KeyValue Entry Page Codec BucketUsage Memoizer Memoized AsyncMemoized
 
 ## Indexes
 

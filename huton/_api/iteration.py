@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
-import trio
 from msgspec.structs import replace
 
 from huton._api.arguments import check_flag
@@ -19,6 +18,7 @@ from huton._api.codecs import NO_CODEC, Coder
 from huton._api.paging import SCAN_TAG, decode_cursor
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.transactions.transaction_buffer import PageScan
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.signatures import K
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import KEY_BYTES_MAX, check_limit, check_range
@@ -212,14 +212,22 @@ class PageIterator(_Position[T], Iterator[T]):
         return self._select(self._items.popleft())
 
 
-class AsyncPageIterator(_Position[T], AsyncIterator[T]):
-    """Like ``PageIterator``, but asynchronous. It yields to other tasks once per page."""
+@protected_methods
+class _AsyncPosition(_Position[T]):
+    """The part of an ``AsyncPageIterator`` that Ctrl-C must not interrupt. The rest calls the program's codec."""
 
     def __init__(
         self, read: Callable[[PageQuery], Awaitable[Page]], query: PageQuery, select: Callable[[Item], T]
     ) -> None:
         super().__init__(query, select)
         self._read = read
+
+    async def _fetch(self, query: PageQuery) -> None:
+        self._add_page(query, await self._read(query))
+
+
+class AsyncPageIterator(_AsyncPosition[T], AsyncIterator[T]):
+    """Like ``PageIterator``, but asynchronous. It yields to other tasks once per page."""
 
     async def __anext__(self) -> T:
         while not self._items:
@@ -228,7 +236,3 @@ class AsyncPageIterator(_Position[T], AsyncIterator[T]):
                 raise StopAsyncIteration
             await self._fetch(query)
         return self._select(self._items.popleft())
-
-    @trio.lowlevel.enable_ki_protection  # Unlike ``__anext__``, which calls the program's codec.
-    async def _fetch(self, query: PageQuery) -> None:
-        self._add_page(query, await self._read(query))

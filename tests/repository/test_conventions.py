@@ -78,6 +78,8 @@ IO_MODULES: Final = (
     *("_util/pacing.py", "_runtime/eventloop/slices.py"),
     # Only ``create_index`` needs trio, to wait for a build. ``datetime`` and ``uuid`` supply the types of fields.
     "_api/indexes.py",
+    # These use ``uuid`` only as the type of keys.
+    *("_util/signatures.py", "_util/tuples.py"),
     # Its lock only separates the whole runs of different threads.
     "sim/limits.py",
     # These modules use ``datetime.timedelta``, which is not a clock.
@@ -140,7 +142,6 @@ SIMULATED: Final = sorted(
             "_util/lazy_exports.py",
             "_util/log_limiter.py",
             "_util/public.py",
-            "_util/signatures.py",
             "_util/text.py",
             "errors.py",
             "_moved.py",
@@ -148,6 +149,9 @@ SIMULATED: Final = sorted(
             "_runtime/backend/waiting/watch_cursor.py",
             "_runtime/backend/submit.py",
             "_api/bucket.py",
+            "_api/bucket_base.py",
+            "_api/paging.py",
+            "_api/ranges.py",
             "_api/bucket_view.py",
             "_api/bypass.py",
             "_api/iteration.py",
