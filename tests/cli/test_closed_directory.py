@@ -90,6 +90,21 @@ def test_startup_error_is_reported(path: Path) -> None:
     assert (result.exit_code, "upgrade huton" in result.stderr) == (3, True)
 
 
+def test_damage_that_stops_the_node_after_its_start_is_reported(path: Path, tmp_path: Path) -> None:
+    """The start does not check a large state."""
+    with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
+        db.bucket("0").set_many({f"key-{number}": b"%01000d" % number for number in range(3000)})
+    assert run(path, "backup", tmp_path / "backup").exit_code == 0
+    assert run(tmp_path / "restored", "restore", tmp_path / "backup").exit_code == 0
+    (file,) = tmp_path.glob("restored/state.*/data.mdb")
+    file.write_bytes(file.read_bytes().replace(b"key-2000", b"key-200!"))
+
+    result = run(tmp_path / "restored", "verify")
+
+    assert result.exit_code
+    assert "key-200!" in result.stderr
+
+
 @pytest.mark.parametrize("shared", [False, True])
 def test_program_starts_with_its_own_settings_during_a_command(path: Path, shared: bool) -> None:
     with borrowed(path) as client:

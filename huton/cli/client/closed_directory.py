@@ -31,7 +31,7 @@ from huton._util.text import escape_controls
 from huton.cli.client.http_client import NotSent, Response, Unreachable
 from huton.cli.client.local_node import LocalNodeClient, NotRunning, connect_inspection, connect_through_proc
 from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
-from huton.errors import StorageError
+from huton.errors import OutcomeUnknown, StorageError
 
 SOCKET_SUFFIX: Final = "-closed"
 """Distinguishes a temporary node's socket from the inspection socket, which shows that a program is running."""
@@ -108,22 +108,35 @@ class _TemporaryNode:
                 for loan in loans:
                     os.close(loan)
             assert process.stdout is not None
-            with process.stdout:
-                line = process.stdout.readline()
+            line = process.stdout.readline()
             if line.strip():
                 raise NotSent(escape_controls(os.fsdecode(line.strip())))
             if not line and process.wait():
                 raise NotSent(f"the temporary node for {path} exited with status {process.returncode}")
             return True
 
+    def read_failure(self) -> str:
+        """Wait for this command's node, which has dropped a connection, and return the error that ended it, if any."""
+        with self._lock:
+            process = self._process
+            if process is None or process.stdout is None or not _wait_for_exit(process):
+                return ""
+            return escape_controls(os.fsdecode(process.stdout.read().strip()))
+
     def stop(self) -> None:
         with self._lock:
             process, self._process = self._process, None
-        if process is not None and process.stdin is not None:
+        if process is not None and process.stdin is not None and process.stdout is not None:
             process.stdin.close()
-            waiter = threading.Thread(target=process.wait, daemon=True)
-            waiter.start()
-            waiter.join(EXIT_TIMEOUT_S)
+            process.stdout.close()
+            _wait_for_exit(process)
+
+
+def _wait_for_exit(process: subprocess.Popen[bytes]) -> bool:
+    waiter = threading.Thread(target=process.wait, daemon=True)
+    waiter.start()
+    waiter.join(EXIT_TIMEOUT_S)
+    return not waiter.is_alive()
 
 
 @attrs.frozen
@@ -150,13 +163,18 @@ class DirectoryClient(LocalNodeClient):
         self._temporary.stop()
 
     def _request_once(self, method: str, target: str, body: bytes | None) -> Response:
-        try:
-            return super()._request_once(method, target, body)
-        except Unreachable as error:
-            if not isinstance(error.__cause__, ConnectionError | IncompleteRead):
-                raise
-        # The node has closed the directory during the request, and nothing was written.
-        return super()._request_once(method, target, body)
+        may_retry = True
+        while True:
+            try:
+                return super()._request_once(method, target, body)
+            except (Unreachable, OutcomeUnknown) as error:
+                if not isinstance(error.__cause__, ConnectionError | IncompleteRead):
+                    raise
+                if failure := self._temporary.read_failure():
+                    raise type(error)(f"the node for {self.path} has stopped: {failure}") from None
+                if not may_retry or isinstance(error, OutcomeUnknown):
+                    raise
+            may_retry = False  # The node has closed the directory during the request, and nothing was written.
 
     def open_http_socket(self) -> socket.socket:
         deadline = time.monotonic() + self.timeout
