@@ -15,6 +15,7 @@ import huton.aio
 import huton.sync
 from huton._api.bridge.trio_thread import TrioLoop
 from huton._runtime.backend.remote.backend import RpcBackend
+from huton.core.kv.queries import TransactionQuery
 from huton.testing import open_cluster
 from tests.api.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.support.forking import forked_child
@@ -119,14 +120,21 @@ def test_event_loops_may_share_a_transaction(nodes, name):
 
 
 def test_simulated_threads_may_share_a_transaction():
+    def increment(bucket, barrier):
+        for _ in range(5):
+            barrier.wait()
+            bucket.increment("n")
+
     def main():
         with huton.sync.open("data") as node:
             with ThreadPoolExecutor(3) as pool, node.transaction() as transaction:
-                list(pool.map(node.bucket("b").within(transaction).increment, "nnn"))
+                arguments = node.bucket("b").within(transaction), threading.Barrier(3)
+                for future in [pool.submit(increment, *arguments) for _ in range(3)]:
+                    future.result()
             return node.bucket("b").get("n")
 
     with open_cluster(nodes=1) as cluster:
-        assert cluster.start_main(main, on="n1").wait() == {"n1": b"3"}
+        assert cluster.start_main(main, on="n1").wait() == {"n1": b"15"}
 
 
 @in_both_forms
@@ -148,47 +156,48 @@ def test_interrupted_call_commits_all_of_its_writes_or_none(nodes, join, name):
 
 @pytest.fixture
 def stalled_node(monkeypatch):
-    """Keeps the queries of transactions with a timeout waiting while the returned event is set."""
-    query, is_stalled, is_waiting = RpcBackend.query, threading.Event(), threading.Event()
+    """Keeps the queries of transactions with a timeout waiting while the first of the returned events is clear."""
+    query, may_reply, is_waiting = RpcBackend.query, threading.Event(), threading.Event()
 
     async def stall(backend, *args):
-        while is_stalled.is_set():
+        if isinstance(args[0], TransactionQuery) and not may_reply.is_set():
             is_waiting.set()
-            await trio.sleep(0.01)
+            await trio.to_thread.run_sync(may_reply.wait, DEADLINE_S, abandon_on_cancel=True)
         return await query(backend, *args)
 
+    may_reply.set()
     monkeypatch.setattr(RpcBackend, "query", stall)
-    yield is_stalled, is_waiting
-    is_stalled.clear()
+    yield may_reply, is_waiting
+    may_reply.set()
 
 
 def test_timeout_ends_a_wait_for_the_node_or_for_another_thread(nodes, name, stalled_node):
-    node, (is_stalled, is_waiting) = nodes["connect"], stalled_node
+    node, (may_reply, is_waiting) = nodes["connect"], stalled_node
     with ThreadPoolExecutor(1) as pool, node.transaction() as transaction:
         bucket = node.bucket(name).within(transaction)
-        is_stalled.set()
+        may_reply.clear()
         slow = pool.submit(bucket.increment, "slow", timeout=DEADLINE_S)
         assert is_waiting.wait(DEADLINE_S)
         with pytest.raises(TimeoutError, match="another thread"):
             bucket.set("queued", b"", timeout=0.01)
-        is_stalled.clear()
+        may_reply.set()
         assert slow.result() == 1
-        is_stalled.set()
+        may_reply.clear()
         with pytest.raises(TimeoutError):
             bucket.increment("timed out", timeout=0.01)
-        is_stalled.clear()
+        may_reply.set()
 
     assert list(node.bucket(name)) == [b"slow"]
 
 
 def test_commit_waits_for_the_running_call_of_another_thread(nodes, name, stalled_node):
-    node, (is_stalled, is_waiting) = nodes["connect"], stalled_node
+    node, (may_reply, is_waiting) = nodes["connect"], stalled_node
     with ThreadPoolExecutor(1) as pool:
         with node.transaction() as transaction:
-            is_stalled.set()
+            may_reply.clear()
             slow = pool.submit(node.bucket(name).within(transaction).increment, "n", timeout=DEADLINE_S)
             assert is_waiting.wait(DEADLINE_S)
-            threading.Timer(0.05, is_stalled.clear).start()
+            threading.Timer(0.05, may_reply.set).start()
         assert slow.result() == 1
 
     assert node.bucket(name)["n"] == b"1"
