@@ -230,3 +230,23 @@ def test_a_lookup_sees_a_row_that_replaces_a_collection():
 
     assert [entry.value for entry in own.find(index, 1)] == [row]
     run_now(transaction.__aexit__(None, None, None))
+
+
+def test_a_range_with_too_many_expired_keys_counts_as_changed(monkeypatch):
+    monkeypatch.setattr("huton.core.kv.transactions.EXPIRED_KEYS_MAX", 1)
+    bucket, index = new_bucket(Row), INDEXES["floor",]
+    run_now(bucket.create_index(index))
+    run_now(
+        bucket.set_many({key: Row("a", floor, None, 0) for key, floor in zip("abc", (1, 2, 2), strict=True)}, ttl=1)
+    )
+    bucket._backend.replica.advance_time(2 * SECOND)
+
+    def look_up_and_write(floor):
+        transaction = run_now(Transaction(bucket._backend).__aenter__())
+        assert transaction.bucket("b").find(index, floor) == []
+        transaction.bucket("other").set("key", b"")
+        run_now(transaction.__aexit__(None, None, None))
+
+    look_up_and_write(1)
+    with pytest.raises(huton.Conflict):
+        look_up_and_write(2)

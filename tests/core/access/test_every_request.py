@@ -9,6 +9,7 @@ import inspect
 import re
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from dataclasses import make_dataclass
 from pathlib import Path
 from typing import Any, get_args
 
@@ -25,7 +26,7 @@ from huton.core.access.policy import declaration_rule, redis_rule, route_rule, r
 from huton.core.kv.commands import COMMAND_SINCE
 from huton.core.kv.conditions import Condition
 from huton.core.kv.queries import Query
-from huton.errors import AdminRequestRefused, CompareFailed, ConfigError, InvalidRequest, PermissionDenied
+from huton.errors import AdminRequestRefused, CommandFailed, ConfigError, InvalidRequest, PermissionDenied
 from tests.core.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
 from tests.server.harness import Servers
 from tests.support.waiting import DEADLINE_S
@@ -211,6 +212,9 @@ async def compute() -> bytes:
     return b"1"
 
 
+Row = make_dataclass("Row", [("code", str)])
+BY_CODE, ABSENT = huton.Index(Row, "code"), huton.Index(Row, "code", unique=True)
+
 Call = Callable[[huton.Node, Any], object]
 
 CALLS: dict[str, tuple[str, Call]] = {
@@ -266,6 +270,11 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Bucket.set": ("write bucket", lambda node, b: b.set("k", b"1")),
     "Bucket.set_many": ("write bucket", lambda node, b: b.set_many({"k": b"1", "l": b"2"})),
     "Bucket.set_size_limit": ("write bucket", lambda node, b: b.set_size_limit(1 << 20)),
+    "Bucket.create_index": ("write bucket", lambda node, b: node.bucket(b.name, type=Row).create_index(BY_CODE)),
+    "Bucket.find": ("read bucket", lambda node, b: node.bucket(b.name, type=Row).find(BY_CODE)),
+    "Bucket.indexes": ("read bucket", lambda node, b: b.indexes()),
+    # For an index that does not exist, this only reads.
+    "Bucket.drop_index": ("read bucket", lambda node, b: node.bucket(b.name, type=Row).drop_index(ABSENT)),
 }
 """For each public method that sends a request: what it needs, and a call that takes a node and a bucket."""
 
@@ -283,7 +292,7 @@ async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
     async with connect(servers, user) as node:
         for name, (needs, call) in CALLS.items():
             was_denied = False
-            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError, huton.WrongType):
+            with suppress(AdminRequestRefused, CommandFailed, InvalidRequest, ConfigError):
                 try:
                     if inspect.isawaitable(result := call(node, node.bucket(bucket))):
                         await result
