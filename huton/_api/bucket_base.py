@@ -18,13 +18,13 @@ from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import Backend, Cursor
 from huton._runtime.backend.submit import put
 from huton._runtime.eventloop.interrupts import interruptible, protected_methods
-from huton._util.declined import Declined
+from huton._util.declined import DECLINED, Declined
 from huton._util.signatures import K
 from huton._util.signatures import ValueT as V
 from huton.core.kv.commands import OnlyIf, check_key, check_range, check_revision
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import KEY_BYTES_MAX
-from huton.core.kv.queries import CountQuery, PageQuery, Query, RangeCountQuery, ScanQuery
+from huton.core.kv.queries import CountQuery, PageQuery, Query, RangeCountQuery, ScanQuery, ValueQuery
 from huton.core.kv.queries import Page as KeyPage
 
 D = TypeVar("D")
@@ -103,6 +103,16 @@ class BucketBase(Generic[V, K]):
         if min_revision is None:
             return self._backend_try_get(self._name, key, None)
         return self._backend_try_get(self._name, key, check_revision(min_revision))
+
+    async def _get_decoded(self, key: object, default: D, min_revision: int | None) -> V | D:
+        """Implement ``get`` with the coder, which a bucket without a codec skips to save time."""
+        encoded = self._coder.encode_key(key)
+        data = self._try_get(encoded, min_revision)
+        if data is DECLINED:
+            data = await self._backend.query(ValueQuery(self._name, encoded), min_revision)
+        else:
+            await self._backend.checkpoint()
+        return default if data is None else interruptible(self._coder.decode, encoded, data)
 
     def _put(
         self,

@@ -117,7 +117,10 @@ class Node:
 class Bucket(Generic[V, K, S, E]):
     def get(self, key: K | S, default: D | None, *, min_revision: int | None, timeout: Seconds | None) -> V | D | None:
         if self._is_coded:
-            key = cast("Any", self._coder.encode_key(key))
+            encoded = self._coder.encode_key(key)
+            data = self._get_stored(encoded, min_revision, timeout)
+            return default if data is None else self._coder.decode(encoded, data)
+        # The rest repeats ``_get_stored``, whose call would add a tenth to the cost.
         value: Any
         if self._closed is None or min_revision is not None or (value := self._get_closed(key)) is DECLINED:
             value = self._inner._try_get(key, min_revision)
@@ -125,9 +128,16 @@ class Bucket(Generic[V, K, S, E]):
             value = call(self._loop, timeout, self._inner.get, key, min_revision=min_revision)
         elif timeout is not None:
             arguments.check_timeout(timeout)
-        if value is None:
-            return default
-        return self._coder.decode(cast("bytes", key), value) if self._is_coded else value
+        return default if value is None else value
+
+    def _get_stored(self, key: object, min_revision: int | None, timeout: Seconds | None) -> bytes | None:
+        if min_revision is not None or (value := self._get_closed(key)) is DECLINED:
+            value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return call(self._loop, timeout, self._inner.get, key, min_revision=min_revision)
+        if timeout is not None:
+            arguments.check_timeout(timeout)
+        return value
 
     def mirror(self, *, timeout: Seconds | None, **forwarded: Any) -> Mirror[K, V]:
         loop = pin_to_process(self._loop)
@@ -173,15 +183,10 @@ class Bucket(Generic[V, K, S, E]):
             raise KeyError(key)
 
     def __contains__(self, key: K | S) -> bool:
-        encoded = self._coder.encode_key(key) if self._is_coded else key
         try:
-            if (data := self._get_closed(encoded)) is DECLINED:
-                data = self._inner._try_get(encoded, None)
-            if data is DECLINED:
-                data = call(self._loop, None, self._inner.get, encoded)
+            return self._get_stored(self._coder.encode_key(key) if self._is_coded else key, None, None) is not None
         except WrongType:
             return True
-        return data is not None
 
     def __len__(self) -> int:
         return self.count()
