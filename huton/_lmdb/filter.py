@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading  # noqa: TID251  # starts no thread
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 from zlib import crc32
@@ -31,7 +29,6 @@ class KeyFilter:
         self._bits = bytearray(b"\xff")  # Any key may exist until the first scrub is complete.
         self._next_bits = bytearray(1)
         self._next_start: bytes | None = None
-        self._lock = threading.Lock()  # Keeps a filter from growing while another thread sets its bits.
 
     def may_contain(self, key: bytes) -> int:
         """Return 0 if the state certainly lacks *key*."""
@@ -41,11 +38,11 @@ class KeyFilter:
     def add(self, keys: list[bytes]) -> None:
         """Note that the state has *keys*, or is about to."""
         for bits in self._filters():
-            self._set_bits(bits, keys)
+            _set_bits(bits, keys)
 
     def make_room(self, key_count: int) -> None:
         """Enlarge the filter if it is too small for *key_count* keys, and there is memory for that."""
-        with self._lock, suppress(MemoryError):
+        with suppress(MemoryError):
             for bits in self._filters():
                 if len(bits) < FILTER_BYTES_PER_KEY * key_count:
                     # A position is taken modulo the length, so every earlier key has its bit in the repeated filter.
@@ -61,10 +58,10 @@ class KeyFilter:
         self._next_start = b""
         self.scrub_count += 1
 
-    def finish_step(self, start: bytes, stop: bytes | None, keys: Iterable[bytes]) -> None:
+    def finish_step(self, start: bytes, stop: bytes | None, keys: list[bytes]) -> None:
         """Add the *keys* that the scrub has found from *start* to *stop*. Use the new filter once it is complete."""
         if start == self._next_start:
-            self._set_bits(self._next_bits, keys)
+            _set_bits(self._next_bits, keys)
             self._next_start = stop
             if stop is None:
                 self._bits = self._next_bits
@@ -74,8 +71,10 @@ class KeyFilter:
         next_bits, bits = self._next_bits, self._bits
         return [each for each in ([bits] if bits is next_bits else [bits, next_bits]) if len(each) > 1]
 
-    def _set_bits(self, bits: bytearray, keys: Iterable[bytes]) -> None:
-        with self._lock:
-            size = len(bits)
-            for code in map(crc32, keys):
-                bits[(code >> 3) % size] |= 1 << (code & 7)
+
+def _set_bits(bits: bytearray, keys: list[bytes]) -> None:
+    size = 0
+    while size != len(bits):  # Start again if a checkpoint's thread has enlarged the filter meanwhile.
+        size = len(bits)
+        for code in map(crc32, keys):
+            bits[(code >> 3) % size] |= 1 << (code & 7)
