@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import pytest
 
-from huton._runtime.backups import archive_store, outdated, restore_source
+from huton._runtime.backups import archive_store, outdated
 from huton._runtime.backups import directory as backup_directory
 from huton._runtime.backups import scheduler as backup_scheduler
 from huton._runtime.node import restore
@@ -52,18 +52,11 @@ class MemoryStore:
     async def delete(self, name: str) -> None:
         self.objects.pop(name, None)
 
-    async def read_for_update(self, name: str) -> tuple[None, str]:
-        return None, "create"
-
-    async def update(self, *_: object) -> bool:
-        return True
-
 
 def use_memory_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give the nodes in this process an empty ``MemoryStore``, and time limits that no stall reaches."""
     monkeypatch.setattr(MemoryStore, "objects", {})
-    for module in (archive_store, restore_source):
-        monkeypatch.setattr(module, "ObjectStore", MemoryStore)
+    monkeypatch.setattr(archive_store, "ObjectStore", MemoryStore)
     monkeypatch.setattr(restore, "require_obstore", lambda: None)
     monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(backup_directory, "STALL_S", DEADLINE_S)

@@ -71,7 +71,7 @@ def draw_history(seed, length=10):
     """Return a setup and its steps. Each step has a seed of its own, so that others can be removed."""
     random = Random(seed)
     setup = Setup(
-        storage=random.choice(["directory", "directory", "s3", "odd-s3", "basic-s3"]),
+        storage=random.choice(["directory", "directory", "s3", "odd-s3", "s3"]),
         log_interval=random.choice([1, 1, 1, None]),
         interval=random.choice([DAY_S, 4]),
         origin=random.choice(["empty", "empty", "empty", "fleet", *SAMPLES]),

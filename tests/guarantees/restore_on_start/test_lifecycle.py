@@ -59,7 +59,7 @@ def test_a_new_place_gets_the_data_without_another_write():
 
 def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
     check_history(
-        Setup(storage="basic-s3", origin="0.4.0", seed=4100),
+        Setup(storage="s3", origin="0.4.0", seed=4100),
         "crash_after_write:98 wait:73 run_scripts:28 crash_early:51 roll_back:87",
     )
 
@@ -146,16 +146,16 @@ def test_idle_upgraded_directory_may_overlap_with_its_successor(interval):
 
 
 def test_restore_reads_a_history_that_an_upgraded_node_has_encoded_anew_since_the_listing():
-    check_history(Setup("basic-s3", interval=4, origin="0.6.0", seed=910195), "overlap_with_reader:22")
+    check_history(Setup("s3", interval=4, origin="0.6.0", seed=910195), "overlap_with_reader:22")
 
 
 def test_disk_whose_rollback_was_never_stored_serves_no_stale_data():
-    setup = Setup("basic-s3", origin="0.5.0", seed=910141)
+    setup = Setup("s3", origin="0.5.0", seed=910141)
     check_history(setup, "roll_back:34 return_to_crashed_disk:14")
 
 
 def test_recovery_continues_a_start_that_has_stored_no_write():
-    check_history(Setup("basic-s3", interval=4, seed=6), "write:68 crash_early:87 crash:89 recover:33 replace:84")
+    check_history(Setup("s3", interval=4, seed=6), "write:68 crash_early:87 crash:89 recover:33 replace:84")
 
 
 @pytest.mark.parametrize("release", WITHOUT_TIMELINES)

@@ -319,7 +319,7 @@ def test_a_fleet_that_was_rolled_back_keeps_the_later_backups():
         assert await choices(deployment) == {frozenset("abcdefghijk"), frozenset("ax")}
 
 
-def test_a_server_that_matches_only_unquoted_etags_and_lists_in_any_order_is_tolerated():
+def test_a_server_that_lists_in_any_order_is_tolerated():
     @Setup(storage="odd-s3").run
     async def _(deployment):
         await deployment.take("write wait:5 " * 12 + "replace start_twice_at_once restore_moment")

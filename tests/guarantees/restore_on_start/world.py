@@ -227,11 +227,11 @@ class Machine:
 class Bucket:
     """The methods of obstore's client that huton calls.
 
-    The storage "basic-s3" has no conditional writes. "odd-s3" matches only unquoted ETags, and lists in any order.
+    The storage "odd-s3" lists in any order.
     """
 
     def __init__(self, world):
-        self._world, self._conflicts = world, [0, 1, 0, 0, 2][len(world.machines) % 5]
+        self._world = world
 
     @contextmanager
     def _request(self, kind, path=PREFIX):
@@ -268,19 +268,8 @@ class Bucket:
             "common_prefixes": sorted({prefix + name for _, name, slash in found if slash}),
         }
 
-    def put(self, path, content, mode=None, **_):
+    def put(self, path, content, *, chunk_size=None, max_concurrency=None):
         with self._request("put", path) as file:
-            if mode is not None and self._world.storage == "basic-s3":
-                raise OSError("status code: 501 Not Implemented")
-            if mode is not None and self._world.storage == "s3":
-                self._conflicts -= 1
-                if self._conflicts >= 0:  # S3 does so while another request for the object is in flight.
-                    raise AlreadyExistsError("status code: 409 Conflict")
-            is_unguarded = mode is None and self._world.storage == "s3" and file.name == "huton-owner"
-            assert not is_unguarded, "a write keeps its condition after a 409"
-            form = "{}" if self._world.storage == "odd-s3" else '"{}"'
-            if mode not in (None, {"e_tag": form.format(zlib.crc32(file.read_bytes()))} if file.exists() else "create"):
-                raise PreconditionError
             self._change(file, content if isinstance(content, bytes) else b"".join(content))
 
     def _change(self, file, content):
@@ -310,7 +299,7 @@ class Bucket:
 
     def get(self, path):
         content = self.get_range(path)
-        return SimpleNamespace(bytes=lambda: content, meta={"e_tag": f'"{zlib.crc32(content)}"', "version": None})
+        return SimpleNamespace(bytes=lambda: content)
 
     def get_range(self, path, start=0, end=None):
         with self._request("get", path) as file:
@@ -319,14 +308,6 @@ class Bucket:
     def delete(self, path):
         with self._request("delete", path) as file:
             self._change(file, None)
-
-
-class PreconditionError(Exception):
-    """huton recognizes obstore's errors by their names."""
-
-
-class AlreadyExistsError(Exception):
-    """obstore raises this for the status 409."""
 
 
 class Clock:

@@ -28,7 +28,6 @@ import huton
 from huton._runtime import object_store
 from huton._runtime.backups import outdated
 from huton._runtime.backups import scheduler as backup_scheduler
-from huton._runtime.backups.restore_source import OWNER
 from huton._runtime.backups.target import StoredBackups
 from huton._util.object_url import parse_object_url
 from huton.core.archive.lineage import list_backups
@@ -139,19 +138,6 @@ def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: b
         open_node("second", **s3.automatic)
 
 
-def test_restore_from_the_backup_target_needs_no_conditional_writes(
-    s3: Prefix, backup: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(object_store, "RETRIES_MAX", 0)
-    s3.objects.put(OLD_NAME, backup)
-    refusals, s3.proxy.status = [True], 501
-    s3.proxy.fault = lambda request: request.startswith("PUT") and OWNER in request and refusals and refusals.pop()
-
-    assert has_the_data("data", restore=s3.url_of(OLD_NAME), backup_url=s3.url)
-    assert (refusals, OWNER in s3.names()) == ([], True)
-
-
-@pytest.mark.long
 def test_django_settings_restore_and_back_up(s3: Prefix, backup: bytes) -> None:
     s3.objects.put(OLD_NAME, backup)
     options = {**s3.automatic, "request_timeout": DEADLINE_S}
@@ -268,7 +254,6 @@ def test_restore_on_a_full_disk_fails(s3: Prefix, backup: bytes) -> None:
 
 def test_only_one_of_two_simultaneous_restores_starts(s3: Prefix, backup: bytes) -> None:
     s3.objects.put(OLD_NAME, backup)
-    s3.objects.put(OWNER, b"a lost node")
     s3.proxy.hang_on(OLD_NAME)
     with ThreadPoolExecutor() as pool:
         slower = pool.submit(has_the_data, "slower", **s3.automatic)

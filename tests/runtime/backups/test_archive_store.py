@@ -12,11 +12,10 @@ import trio
 
 from huton._runtime.backups import archive_store
 from huton._runtime.backups import directory as backup_directory
-from huton._runtime.backups.archive_store import DirectoryStore, is_backup_target, open_store
+from huton._runtime.backups.archive_store import DirectoryStore, open_store
 from huton._runtime.backups.directory import NewFile
 from huton.config import Config
 from tests.runtime.backups.disk import Syncs, as_root, descriptors_in
-from tests.support.memory_store import use_memory_store
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -150,16 +149,3 @@ def test_a_path_selects_a_directory_or_an_archive_in_it(location, name):
     store, selected = open_store(Path("backups", location))
 
     assert (store.url, selected) == (Path("backups"), name)
-
-
-@pytest.mark.parametrize(
-    ("setting", "own", "other"),
-    [("backup_dir", Path("own"), Path("other")), ("backup_url", "s3://b/own", "s3://b/other")],
-)
-def test_only_the_nodes_own_place_is_its_target(setting, own, other, monkeypatch):
-    use_memory_store(monkeypatch)
-    config, without = Config(name="a", data_dir="data", **{setting: own}), Config(name="a", data_dir="data")
-
-    assert is_backup_target(open_store(own)[0], config)
-    assert not is_backup_target(open_store(other)[0], config)
-    assert not is_backup_target(open_store(own)[0], without)

@@ -144,28 +144,6 @@ async def test_a_damaged_backup_is_an_error_that_names_the_previous_one(fetch, b
         await fetch(backup_url=backup_url)
 
 
-@pytest.mark.real_time
-@pytest.mark.parametrize(
-    ("backup_url", "condition", "fails"),
-    [(URL, "create", True), (URL, None, False), ("s3://bucket/other", "create", False)],
-)
-async def test_of_two_restores_from_their_own_prefix_one_fails(fetch, backup_url, condition, fails, monkeypatch):
-    async def read_for_update(*_):
-        return None, condition
-
-    async def update(*_):
-        return False
-
-    monkeypatch.setattr(MemoryStore, "read_for_update", read_for_update)
-    monkeypatch.setattr(MemoryStore, "update", update)
-    source = f"{URL}/{store(5)}"
-    if fails:
-        with pytest.raises(BackupUnavailable, match="another node"):
-            await fetch(source, backup_url=backup_url)
-    else:
-        assert await fetch(source, backup_url=backup_url)
-
-
 # ------------------------------------------------------------------ restore on start
 
 
