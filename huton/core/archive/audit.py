@@ -98,10 +98,8 @@ class Audit:
         if self._is_survey_due():
             # Two clusters usually diverge because one has just started, so the surveys become rarer.
             self._pause_ns = min(2 * self._pause_ns, archive.retention.interval_ns)
-        self._surveyed_at, is_head = self._now(), True
-        if history is not None and not archive.is_in_old_folder:
-            name = history.timeline.name
-            is_head = survey.has_write(name) and head(survey) == history.timeline
-            self.lacks_objects |= restorable >= 0 and not survey.catalog(name).leading_to(restorable)
+        self._surveyed_at, name = self._now(), history.timeline.name
+        is_head = survey.has_write(name) and head(survey) == history.timeline
+        self.lacks_objects |= restorable >= 0 and not survey.catalog(name).leading_to(restorable)
         self._harmless = await archive.list_later(survey) if is_head and not conflict else None
         return conflict

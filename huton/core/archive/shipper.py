@@ -41,7 +41,6 @@ from huton.core.archive.formats import (
     wall_time_ms,
 )
 from huton.core.archive.prefix import ClusterArchive
-from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.raft.types import LEADER, Index, NodeId
 from huton.core.replica import Replica
 from huton.core.storage.interface import SnapshotReader, Storage
@@ -244,8 +243,6 @@ class Shipper:
         while True:
             self._note_writes()
             self._note_announcement()
-            if self._store.is_in_old_folder and self._replica.revisions.version >= TIMELINES_SINCE:
-                await self._leave_old_folder()
             lacks_objects = self._audit is not None and self._audit.lacks_objects
             if lacks_objects:
                 self._listing_due_at = self._host.now()
@@ -314,20 +311,6 @@ class Shipper:
     async def _wait_for_base(self) -> None:
         while self._is_writing_base:
             await self._host.sleep(self._poll_ns // 10)
-
-    async def _leave_old_folder(self) -> None:
-        """Complete the archive that huton 0.5 could read, and begin the timeline's."""
-        if self._is_flushing:
-            return  # A node that is stopping has no time for a base.
-        if self.has_base and self._marks:
-            await self._try(SEGMENT, self._store_segments)
-        if not self._is_writing_base:
-            self._store.is_in_old_folder = False
-            self._base, self._segments, self._position, self._restorable, self._writes = None, [], None, -1, None
-            self._listing_due_at = self._retry_at = self._host.now()
-            self._errors.clear()
-            self._trusted.clear()
-            self._note_writes()
 
     def _note_announcement(self) -> None:
         """Follower: count the segment that a member with the same storage has announced."""
@@ -537,8 +520,7 @@ class Shipper:
         self._position = segment
         if previous.last <= self._restorable:
             self._advance(max(end, self._restorable))
-            if not self._store.is_in_old_folder:
-                self._replica.announce_shipped(segment.name)
+            self._replica.announce_shipped(segment.name)
 
     async def _upload_segment(self, segment: Archived, content: bytes) -> None:
         await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
@@ -600,7 +582,7 @@ class Shipper:
             revision = max([revision, *[mark.revision for mark in self._marks if mark.last <= snapshot.index]])
             time_ms = wall_time_ms(snapshot.stamp, self._wall_offset())
             async with self._host.open_spool(reader.size) as spool:
-                size, read = await self._encode_base(reader, None if self._store.is_in_old_folder else spool)
+                size, read = await self._encode_base(reader, spool)
                 base = Archived(snapshot.index, 0, snapshot.stamp, revision, time_ms, BASE, size)
                 await self._store.upload(base, read)
         self._log.info("wrote a base for continuous backup at entry %d: %d bytes", base.last, base.size)

@@ -54,7 +54,7 @@ class FakeNode:
             driver=self.driver,
             wait_for_driver=lambda: _run_sync(lambda: self.driver),
             env=SimpleNamespace(clock=self.clock, random=Random(seed), offload=SimpleNamespace(run_sync=_run_sync)),
-            version_hold=SimpleNamespace(book=SimpleNamespace(upgrade=None)),
+            version_hold=SimpleNamespace(book=SimpleNamespace(upgrade=None), request=self._raise_version),
         )
         self.write(revision)
         self.guard = CopyGuard(self, self.config, StartCheck(unconfirmed=unconfirmed))
@@ -80,6 +80,9 @@ class FakeNode:
         result = self.machine.apply_bytes(encode())
         await trio.sleep(self.reply_s)
         return result
+
+    async def _raise_version(self, version):
+        self.configuration.version = max(version, self.configuration.version)
 
     async def _confirm_read(self):
         self.write(max(self.committed, self.last_write))

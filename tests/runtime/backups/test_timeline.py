@@ -151,18 +151,11 @@ async def test_a_restored_sole_member_stores_its_new_history_at_once(
     assert trio.current_time() == 0
 
 
-@pytest.mark.parametrize(("heartbeats", "is_reserved"), [(2.5, True), (20, False)])
 @on_mock_time
-async def test_a_start_waits_a_few_heartbeats_for_a_version_with_timelines(tmp_path, heartbeats, is_reserved):
-    async def upgrade():
-        await trio.sleep(heartbeats * node.config.heartbeat_interval)
-        node.configuration.version = 11
-
+async def test_the_data_of_an_older_release_rises_to_a_version_with_timelines_first(tmp_path):
     (node := FakeNode(tmp_path, FIRST)).configuration.version = 10
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(upgrade)
-        await timeline_of(node, ORIGIN).reserve_numbers()
-        assert any(name.endswith(".history") for name in MemoryStore.objects) == is_reserved
+
+    assert (await timeline_of(node, ORIGIN).get_history()).timeline.data_version == 11
 
 
 @pytest.mark.parametrize(
