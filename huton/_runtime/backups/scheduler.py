@@ -9,10 +9,9 @@ A node that stops writes a *final backup* of the writes that no backup has yet.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -20,8 +19,8 @@ from msgspec.structs import replace
 from huton._runtime.backend.local import InProcessBackend
 from huton._runtime.backend.submit import submit
 from huton._runtime.backups.directory import BackupFile
+from huton._runtime.backups.target import StoredBackups
 from huton._runtime.eventloop.interrupts import ProtectedNursery
-from huton._util.object_url import ObjectUrl
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.loggers import get_logger
 from huton.core.kv.backup_schedule import (
@@ -54,27 +53,6 @@ CLOCK_SKEW_NS_MAX: Final = 60_000_000_000
 """If the last backup lies further than this after the current interval, a clock is wrong, and a backup is due."""
 
 
-class BackupTarget(Protocol):
-    """Where backups are stored. ``StoredBackups`` documents the methods."""
-
-    @property
-    def path(self) -> Path | ObjectUrl: ...
-
-    async def remove_incomplete(self, member: str | None = None) -> None: ...
-
-    async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None: ...
-
-    async def has(self, revision: int) -> bool: ...
-
-    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
-
-    async def prune(self, newest: BackupFile) -> None: ...
-
-    async def trim(self, newest: BackupFile) -> None: ...
-
-    async def find_conflict(self) -> str | None: ...
-
-
 class _TakenOver(Exception):
     """Another member has taken the claim, or has already written the backup."""
 
@@ -83,16 +61,14 @@ class BackupScheduler:
     """Writes one backup per *interval_ns* to *target*, unless another member writes it.
 
     Args:
-        restored: the cluster's first revision, if the cluster was restored from the latest backup in *target*.
         describe_conflict: returns why a stored final backup still counts as a failure, or None.
     """
 
     def __init__(
         self,
         backend: InProcessBackend,
-        target: BackupTarget,
+        target: StoredBackups,
         interval_ns: int,
-        restored: int | None = None,
         describe_conflict: Callable[[], str | None] = lambda: None,
     ) -> None:
         self._describe_conflict = describe_conflict
@@ -106,7 +82,7 @@ class BackupScheduler:
         # disagree would each find the other's backup outdated, and would never stop writing new ones.
         self._served: int | None = None
         # The last write that the target is known to have.
-        self._saved = restored or 0
+        self._saved = 0
         self._running = trio.Lock()
         self._scope = trio.CancelScope()
         self._is_finished = False

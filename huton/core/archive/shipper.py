@@ -147,7 +147,6 @@ class Shipper:
     """Ships the entries of *replica*, which are in *storage*, to *store*. No failure ends it.
 
     Args:
-        saved: the cluster's first revision, if the storage already has its data at that revision.
         audit: checks for the writes of other clusters, if there can be any.
         upgrade: returns the field of that name for the objects' headers.
     """
@@ -161,7 +160,6 @@ class Shipper:
         rules: ShippingRules,
         *,
         log: logging.Logger,
-        saved: int | None = None,
         audit: Audit | None = None,
         upgrade: Callable[[], Upgrade | None] = lambda: None,
     ) -> None:
@@ -176,7 +174,7 @@ class Shipper:
         self._store = store
         self._rules = rules
         self._poll_ns = min(POLL_NS, rules.interval_ns // 4)
-        self._writes, self._polled_at = saved, host.now()
+        self._writes, self._polled_at = -1, host.now()
         # An entry by which the last write was applied, and the revision of that write.
         self._written = 0, 0
         # The writes that a restore would lack.
@@ -189,8 +187,6 @@ class Shipper:
         self._position: Archived | None = None
         # The entry up to which a new base waits for the segments.
         self._awaited = -1
-        # The index and the revision of a checkpoint from before the first write.
-        self._start: tuple[int, int] | None = None
         self._backoff_ns = 0
         self._listing_due_at = self._retry_at = self._base_retry_at = host.now()
         self._is_writing_base = self._is_flushing = self._has_ended = False
@@ -295,18 +291,6 @@ class Shipper:
             self._start_audit()
             while self._is_auditing:
                 await self._host.sleep(self._poll_ns // 10)
-
-    async def checkpoint_start(self) -> None:
-        """Before the first write, prepare a first base without it, so that every later moment can be restored."""
-        revision = self._replica.revisions.last_write
-        await self._wait_for_checkpoint(self._last_applied())
-        if revision == self._replica.revisions.last_write:
-            self._start = self._raft.checkpoint_index, revision
-
-    def _usable_start(self) -> tuple[int, int] | None:
-        """Return the result of ``checkpoint_start``, unless a later checkpoint or a base has replaced it."""
-        start = self._start
-        return start if start and start[0] == self._raft.checkpoint_index and not self.has_base else None
 
     async def _wait_for_base(self) -> None:
         while self._is_writing_base:
@@ -480,7 +464,7 @@ class Shipper:
         if self._position is None:
             # The base will have at least this entry.
             with suppress(LookupError, CorruptRecord):
-                last = start[0] if (start := self._usable_start()) else self._last_shippable()
+                last = self._last_shippable()
                 self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
 
     def _begin_segments(self, index: int, stamp: int) -> None:
@@ -566,7 +550,7 @@ class Shipper:
     async def _store_base(self) -> None:
         if not self._is_base_due():
             return
-        index, revision = self._usable_start() or (self._last_applied(), self._replica.revisions.last_write)
+        index, revision = self._last_applied(), self._replica.revisions.last_write
         await self._wait_for_checkpoint(index)
         if self._replica.comparison.is_disputed:
             raise OSError(errno.EAGAIN, "this member's state may differ from those of the others")

@@ -146,9 +146,7 @@ class _Instance(ShippingProcess):
 
         deployment, draw, keys = self._deployment, self.prefix.draw, []
         archive = ClusterArchive(self, self._id.hex(), RETENTION, get_history)
-        # Without this, a reader ships its own commands, as after a reopening.
-        saved = self._history.timeline.floor if draw(2) else None
-        shipper = Shipper(self, self.replica, cast("Storage", self.storage), archive, RULES, log=SILENT, saved=saved)
+        shipper = Shipper(self, self.replica, cast("Storage", self.storage), archive, RULES, log=SILENT)
         self._step(Timeout())
         self.start_soon(shipper.run)
         for number in range(1 + draw(3)):

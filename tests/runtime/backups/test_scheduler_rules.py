@@ -364,21 +364,13 @@ async def test_a_problem_after_a_good_backup_counts_as_a_failure(conflict, error
 
 
 @pytest.mark.parametrize(
-    ("options", "writes", "stored", "is_needed"),
-    [
-        ({}, 0, [], False),
-        ({}, 1, [], True),
-        ({"restored": 5}, 5, [], False),
-        ({"restored": 5}, 6, [], True),
-        ({}, 5, [4], True),
-        ({}, 5, [5], False),
-        ({}, 5, [7], False),
-    ],
+    ("writes", "stored", "is_needed"),
+    [(0, [], False), (1, [], True), (5, [4], True), (5, [5], False), (5, [7], False)],
 )
 @on_mock_time
-async def test_a_final_backup_is_written_unless_one_has_the_writes(options, writes, stored, is_needed):
+async def test_a_final_backup_is_written_unless_one_has_the_writes(writes, stored, is_needed):
     """It needs no quorum. Two commands that are no writes have raised the revision."""
-    member = Member(**options)
+    member = Member()
     member.last_write, member.revision, member.has_quorum, member.leader = writes, writes + 2, False, None
     member.target.files = [BackupFile("stored", 0, revision, 1, 1) for revision in stored]
     member.target.incomplete = {"a", "b"}

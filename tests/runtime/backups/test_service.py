@@ -39,20 +39,17 @@ def test_a_stop_during_the_replay_of_the_log_backs_up_the_writes_from_before_a_c
         assert (await read_state((await deployment.start_another()).node)).keys == {"a", "b"}
 
 
-@pytest.mark.parametrize("is_emptied", [False, True])
-def test_a_restored_node_ships_its_first_state_only_if_the_backups_lack_it(is_emptied):
+def test_a_restored_node_ships_its_first_state_to_backups_that_were_emptied():
     @Setup().run
     async def _(deployment):
         await run_job(Machine(deployment.world), deployment.settings, "a")
         backups, machine = deployment.world.backups, Machine(deployment.world)
         await machine.command("restore", deployment.world.target, "--data-dir", machine.disk)
-        if is_emptied:
-            shutil.rmtree(backups)
-            backups.mkdir()
-        stored = deployment.world.objects().keys()
+        shutil.rmtree(backups)
+        backups.mkdir()
         await run_job(machine, deployment.settings | {"restore": None})
 
-        assert any(name.endswith(".base") for name in deployment.world.objects().keys() - stored) == is_emptied
+        assert (await deployment.restore())[1].keys == {"a"}
 
 
 def test_a_manual_backup_stores_the_history_that_explains_it():
