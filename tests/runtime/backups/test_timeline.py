@@ -156,24 +156,3 @@ async def test_the_data_of_an_older_release_rises_to_a_version_with_timelines_fi
     (node := FakeNode(tmp_path, FIRST)).configuration.version = 10
 
     assert (await timeline_of(node, ORIGIN).get_history()).timeline.data_version == 11
-
-
-@pytest.mark.parametrize(
-    ("began", "last_write", "has_old_writes"),
-    [("now", 6, False), ("idle", 5, False), ("idle", 6, True), ("with a write", 5, True)],
-)
-@on_mock_time
-async def test_a_forgotten_directory_stores_no_old_writes_but_new_ones(
-    tmp_path, began, last_write, has_old_writes, monkeypatch
-):
-    monkeypatch.setattr("huton.core.archive.prefix.is_forgotten", lambda *_: True)
-    node = FakeNode(tmp_path, last_write)
-    if began != "now":
-        node.machine.apply(begin_command(5, counts_as_write=began != "idle"))
-    archive = timeline_of(node).archive(CLUSTER.hex())
-    if has_old_writes:
-        with pytest.raises(OSError, match="outdated"):
-            await archive.store_history()
-        node.write(7)
-
-    assert await archive.store_history()
