@@ -153,15 +153,9 @@ def describe_inherited(config: Config) -> dict[str, str]:
     return inherited
 
 
-def describe_node(config: Config, restore: str, *, is_unused: bool) -> dict[str, str]:
-    """Format all that a running node reports for ``find_ignored``.
-
-    Args:
-        restore: see ``describe_restore``.
-        is_unused: whether a restore on start would replace the node's data, because it has never taken a write.
-    """
-    flags = {"take_over": json.dumps(config.take_over), "is_unused": json.dumps(is_unused)}
-    flags["wanted_members"] = describe_wanted_members(config)
+def describe_node(config: Config, restore: str) -> dict[str, str]:
+    """Format all that a running node reports for ``find_ignored``. For *restore*, see ``describe_restore``."""
+    flags = {"take_over": json.dumps(config.take_over), "wanted_members": describe_wanted_members(config)}
     return describe_settings(config) | describe_inherited(config) | flags | {"restore": restore}
 
 

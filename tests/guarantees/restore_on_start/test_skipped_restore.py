@@ -9,8 +9,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 
 @pytest.fixture
-def backups(tmp_path, monkeypatch):
-    monkeypatch.setattr("huton._runtime.backups.outdated.RESPONSE_WAIT_S", DEADLINE_S)
+def backups(tmp_path):
     (folder := tmp_path / "backups").mkdir()
     return folder
 
@@ -31,7 +30,7 @@ def order_beside_worker(disk, backups):
 def test_a_new_or_outdated_directory_is_refused(backups, disk):
     order("first", backups, shared=False)
     order("second", backups, shared=False)
-    with pytest.raises(huton.ConfigError, match="is not restored"):
+    with pytest.raises(huton.ConfigError, match=r"is not restored|is outdated"):
         order_beside_worker(disk, backups)
 
 
@@ -49,9 +48,8 @@ def test_a_restored_directory_opens(backups):
 
 
 @pytest.mark.long
-def test_a_node_that_cannot_adopt_restore_on_start_is_refused(backups, monkeypatch):
-    monkeypatch.setattr("huton._runtime.backups.outdated.HANDOVER_WAIT_S", 5)
+def test_a_node_that_cannot_adopt_restore_on_start_is_refused(backups):
     order("first", backups, shared=False)
     backups.rename(backups.with_name("unmounted"))
-    with pytest.raises(huton.ConfigError, match="would not be stored"):
+    with pytest.raises(huton.ConfigError, match="would not be stored.*cannot adopt them"):
         order_beside_worker("first", backups)

@@ -17,7 +17,7 @@ import attrs
 import trio
 
 import huton
-from huton._runtime.backups.outdated import HANDOVER_WAIT_S
+from huton._runtime.backend.remote.deployment import HANDOVER_WAIT_S
 from huton._runtime.shared.deployments import SETTLE_S
 from huton.config import restores_on_start
 from tests.guarantees.fencing.restores import restore_keys
@@ -363,7 +363,7 @@ class Directory:
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
-            is_expected = not self.is_restored or self.had(since, "outage")
+            is_expected = not self.is_restored
         else:
             # A program without these settings may be waiting for a node that has them.
             has_met_restore = program.has_restore or str(error).startswith("restore: ")

@@ -68,7 +68,7 @@ class Program:
         self.everything = (self.traits, self.user, "release" in switches)
         self.warnings = set()
         self.deployment = self.call(describe_deployment, str("release" in switches))
-        self.description = self.call(describe_node, describe_restore(config), is_unused=False)
+        self.description = self.call(describe_node, describe_restore(config))
 
     def call(self, function, *args, **kwargs):
         with (

@@ -24,7 +24,7 @@ CONFIG = make_directory_config("data", SETTINGS)
 
 
 def node_with(restore: str = "null", **changes: object) -> dict[str, str]:
-    return describe_node(make_directory_config("data", SETTINGS | changes), restore, is_unused=False)
+    return describe_node(make_directory_config("data", SETTINGS | changes), restore)
 
 
 class Backend:
@@ -50,7 +50,7 @@ class Backend:
         self._directory.nursery.start_soon(function)
 
     def offer(self, config=CONFIG) -> None:
-        self._directory.nursery.start_soon(offer_deployment, self, config, self._directory)
+        self._directory.nursery.start_soon(offer_deployment, self, config, self._directory, SettingsCheck(self, config))
 
 
 @pytest.fixture
@@ -191,7 +191,7 @@ def test_program_makes_no_offer_to_an_agent_or_after_its_end(directory, cause: s
     async def _() -> None:
         offers = serve_notices(directory)
         with trio.fail_after(10):
-            await offer_deployment(backend, CONFIG, directory)
+            await offer_deployment(backend, CONFIG, directory, SettingsCheck(backend, CONFIG))
         assert not offers
 
 
