@@ -46,7 +46,7 @@ from huton.core.kv.commands import Acquire
 from huton.core.kv.limits import check_revision
 from huton.core.kv.queries import FindQuery, Query, ReadContext, ReadPoint
 from huton.core.statemachine import StateReader
-from huton.errors import NoLeader, Overloaded
+from huton.errors import Fenced, NoLeader, Overloaded
 
 R = TypeVar("R")
 
@@ -160,6 +160,8 @@ class InProcessBackend(ReplicaBackend, ABC):
                 driver = await node.wait_for_driver()
                 try:
                     await driver.confirm_read()
+                except Fenced:
+                    raise
                 except (NoLeader, Overloaded):
                     await trio.sleep(node.config.heartbeat_interval)
                 else:

@@ -32,6 +32,11 @@ log: Final = get_logger("huton.backup")
 
 CLAIM_FILE: Final = "claim"
 
+FENCED_REMEDY: Final = (
+    "This node resumes if all later instances close without a write. If one was killed or has written, end all "
+    "programs that use this node, and start them again"
+)
+
 LEASE_NS: Final = 1_000_000_000
 """A check permits linearizable reads for this long after it began. No write depends on a clock."""
 
@@ -202,11 +207,11 @@ class Fence:
         if self.is_fenced == (reason is not None):
             return
         self.is_fenced = reason is not None
-        self.node.set_fence(reason and f"{reason}; nothing was written")
+        self.node.set_fence(reason and f"{reason}; nothing was written. {FENCED_REMEDY}")
         if reason is None:
             log.warning("this instance has the highest claim in %s again, and resumes", self.store.url)
         else:
-            log.error("%s: this node refuses all requests until that changes, or until it is restarted", reason)
+            log.error("%s, so all requests fail. %s", reason, FENCED_REMEDY)
             self._wakeup.set()
 
     async def delete_lower(self) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from huton._lmdb.directory import PREVIOUS_DIRECTORY
-from huton._runtime.backups.fence import Fence
+from huton._runtime.backups.fence import FENCED_REMEDY, Fence
 from huton._runtime.backups.outdated import compare, describe_outdated, has_source_continued, read_stopped
 from huton._runtime.backups.restore_source import continue_latest, plan_start
 from huton._runtime.eventloop.env import Env
@@ -70,7 +70,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     if is_restart and record is not None:
         with reporting_errors(fence), suppress(FileNotFoundError):  # The survey tells a lost mount from an empty one.
             if list_claims(await fence.store.names(TIMELINES))[-1:] > [record.claim]:
-                raise Fenced(f"a later instance has started from {fence.store.url}")
+                raise Fenced(f"a later instance has started from {fence.store.url}. {FENCED_REMEDY}")
     await verify_state(env, storage)
     local = await read_stopped(config, env, storage)
     if local is None:

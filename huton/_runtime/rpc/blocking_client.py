@@ -32,7 +32,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from huton.errors import FrameError, HutonError, NoLeader, ViewExpired
+from huton.errors import Fenced, FrameError, HutonError, NoLeader, ViewExpired
 
 log: Final = get_logger("huton.node")
 
@@ -232,7 +232,7 @@ class BlockingClient:
                 try:
                     reply = handshake.receive(message)
                 except HutonError as error:
-                    raise NoLeader(str(error)) from None
+                    raise error if isinstance(error, Fenced) else NoLeader(str(error)) from None
                 if reply:
                     sock.sendall(reply)
             return Connection(sock, reader, handshake.welcome)

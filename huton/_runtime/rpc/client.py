@@ -31,6 +31,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
 )
 from huton.errors import (
+    Fenced,
     FrameError,
     HutonError,
     MemberRemoved,
@@ -285,7 +286,7 @@ class SharedNodeClient(RpcClient):
         self.calls.describe_target = lambda: self._refusal or f"no reply from {describe_target()}"
 
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
-        stream, reader = await self._connect()
+        stream, reader = await self._connect(is_first=True)
         async with ProtectedNursery() as nursery:
             nursery.start_soon(self._expire_calls)
             started()
@@ -324,7 +325,7 @@ class SharedNodeClient(RpcClient):
                 await trio.sleep(REFUSAL_RETRY_S)
         raise self.failure
 
-    async def _connect(self) -> tuple[trio.abc.Stream, FrameReader]:
+    async def _connect(self, *, is_first: bool = False) -> tuple[trio.abc.Stream, FrameReader]:
         """Connect to the node's process, and wait until the node has finished starting.
 
         Raises:
@@ -340,7 +341,11 @@ class SharedNodeClient(RpcClient):
                     if isinstance(message, ClientRefusal) and message.fingerprint not in ("", self.fingerprint()):
                         # That process exits soon, and this program can then start one with its own settings.
                         raise trio.BrokenResourceError("the node has failed with another program's settings")
-                    handshake.receive(message)
+                    if isinstance(message, ClientKeepAlive) and message.fence and not is_first:
+                        # Without a client, that process would exit, and a new one would fence the later instance.
+                        self._refusal, self.calls.timeout_error = message.fence, Fenced
+                    else:
+                        handshake.receive(message)
                 self.check_welcome(handshake.welcome)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 # A standby process is taking over, or a new one is about to start.
@@ -350,7 +355,7 @@ class SharedNodeClient(RpcClient):
                 await trio.aclose_forcefully(stream)
                 raise
             else:
-                self.welcome, self._refusal = handshake.welcome, ""
+                self.welcome, self._refusal, self.calls.timeout_error = handshake.welcome, "", NoLeader
                 return stream, reader
 
     async def _receive_message(self, stream: trio.abc.Stream, reader: FrameReader) -> ClientMessage:

@@ -144,7 +144,7 @@ class PendingCalls:
         lag_count: how many writes a node has acknowledged although it may not have applied them itself yet.
         resolved_lag_count: how many of the writes in ``lag_count`` a later linearizable read has since covered.
         kept_alive_at: the time of the last keep-alive, or None.
-        describe_target: returns the text that explains a timeout.
+        describe_target, timeout_error: return the text that explains a timeout, and the error of an unsent call.
         rollbacks: how often the client has found that the cluster's data was rolled back.
         on_rollback: the functions to call at that moment, before the pending calls fail.
         node_timeout_ns: the node's timeout if it is shorter than this client's, or 0. A call that times out in the node
@@ -154,6 +154,7 @@ class PendingCalls:
     def __init__(self, timeout_ns: int, idle_ns: int = SESSION_IDLE_NS) -> None:
         self.revision = self.lag_count = self.resolved_lag_count = 0
         self.describe_target: Callable[[], str] = lambda: "no reply from any node"
+        self.timeout_error = NoLeader
         self.kept_alive_at: int | None = None
         self.rollbacks = self.node_timeout_ns = 0
         self.on_rollback: Final[list[Callable[[], object]]] = []
@@ -275,12 +276,12 @@ class PendingCalls:
                 write.callback(OutcomeUnknown(f"{self.describe_target()}; the write may have happened"))
             else:
                 error = self._not_upgraded or write.error
-                write.callback(error or NoLeader(f"{self.describe_target()}; nothing was written"))
+                write.callback(error or self.timeout_error(f"{self.describe_target()}; nothing was written"))
         for id, request in list(self._requests.items()):
             if request.deadline > now:
                 break
             self.abort(id)
-            request.callback(request.error or NoLeader(self.describe_target()))
+            request.callback(request.error or self.timeout_error(self.describe_target()))
         if self._connected and not (self._is_resumed or self._check_id):
             self._check_position()
         self._send_new_writes(now)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -69,7 +70,7 @@ from huton._server.http.tasks import (
 from huton._server.http.transactions import put_transaction
 from huton._server.http.watch import watch_keys
 from huton._util.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
-from huton.errors import RequestError
+from huton.errors import Fenced, RequestError
 
 READY_TIMEOUT_S: Final = 0.5
 """How long ``/ready`` waits before it reports failure. Many load balancers time out after 1 s."""
@@ -234,7 +235,7 @@ async def get_health(context: ServerContext, _request: Request) -> Response:
 
 async def get_ready(context: ServerContext, _request: Request) -> Response:
     """Answer the readiness probe: succeed if the node can complete a linearizable read, or applies a long command."""
-    with trio.move_on_after(READY_TIMEOUT_S) as timeout:
+    with trio.move_on_after(READY_TIMEOUT_S) as timeout, suppress(Fenced):
         await context.admin.wait_ready()
     _check_not_fenced(context)
     # All members apply a long command at once, so a failure would take the whole cluster out of service.

@@ -35,6 +35,7 @@ from huton.errors import (
     BackupUnavailable,
     ConfigError,
     CorruptRecord,
+    Fenced,
     MemberRemoved,
     RemoteError,
     StorageError,
@@ -208,7 +209,7 @@ def agent(
         observe_restores(show_file_progress)
         run_agent(config, server_addresses)
     except ConfigError as error:
-        may_pass = isinstance(error, AddressUnavailable | BackupUnavailable)
+        may_pass = isinstance(error, AddressUnavailable | BackupUnavailable | Fenced)
         exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, with_options(str(error)))
     except MemberRemoved as error:
         exit_with_error(EXIT_REMOVED, with_options(str(error)))

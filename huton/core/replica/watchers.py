@@ -247,6 +247,7 @@ class Watchers:
         cluster_id: the cluster that the revisions belong to, in hexadecimal; set by the driver.
         closed: whether the replica has stopped, so that there will be no more changes.
         is_suspended: whether the watchers are waiting for ``move_to``, and so outlive their replica.
+        fence: why a later instance has fenced the member, which then has no contact; or None.
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
         wait_queues: the queues in which callers wait for elements; see ``huton._runtime.backend.waiting.waiters``.
         lock_waiters: the callers that wait for locks and permits; see ``huton._runtime.backend.leases.lock_lease``.
@@ -267,6 +268,7 @@ class Watchers:
         self.in_contact = contact is None
         self.cluster_id: str | None = None
         self.closed = self.is_suspended = False
+        self.fence: str | None = None
         self.batch_cache: Final[dict[int, Any]] = {}
         self.channels: Final = ChannelIndex()
         self.wait_queues: Final[dict[tuple[bytes, bytes, int | bytes], Any]] = {}
@@ -378,7 +380,7 @@ class Watchers:
 
         Wake all watchers if the member has just lost contact.
         """
-        if self._contact is None or self.is_suspended:
+        if self._contact is None or self.is_suspended or self.fence:
             return
         self._contact_expiry = self._contact.expiry(now)
         was_in_contact, self.in_contact = self.in_contact, now < self._contact_expiry and not self.closed
@@ -444,9 +446,12 @@ class Watchers:
         """Keep the watchers, without contact, while a removed member joins its cluster again with a new replica."""
         self.is_suspended, self.in_contact = True, False
         self.subscriber_counter.abandon_counts()
-        for watcher in self._all:
-            watcher.stop_coalescing()
-            watcher.wake()
+        self._wake_all()
+
+    def set_fence(self, reason: str | None) -> None:
+        """Record that a sole member is fenced, or that it resumes if *reason* is None."""
+        self.fence, self.in_contact = reason, reason is None and not self.closed
+        self._wake_all()
 
     def move_to(self, unused: Watchers) -> None:
         """Take the place of the *unused* watchers of the new replica. To consumers, this is a restored snapshot."""
@@ -466,6 +471,9 @@ class Watchers:
     def close(self) -> None:
         """Mark the replica as stopped, and wake all watchers."""
         self.closed, self.in_contact = True, False
+        self._wake_all()
+
+    def _wake_all(self) -> None:
         for watcher in self._all:
             watcher.stop_coalescing()
             watcher.wake()

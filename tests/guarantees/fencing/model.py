@@ -101,13 +101,7 @@ class Instance:
 
     @property
     def is_starting(self):
-        return self.process.is_running and self.node is None and not self.waits_for_successor
-
-    @property
-    def waits_for_successor(self):
-        """Whether its shared node was fenced before it was ready. ``open`` then waits, as without a quorum."""
-        told = [each.getMessage() for each in self.process.records]
-        return self.is_shared and self.node is None and any("the end of a later instance" in each for each in told)
+        return self.process.is_running and self.node is None
 
     def close(self):
         self._stop.set()
@@ -255,9 +249,7 @@ class Deployment:
     async def settle(self):
         """All faults end. Some instance then serves, or a new one does."""
         await self.repair()
-        await self._wait_until(
-            lambda: all(each.is_open or each.waits_for_successor for each in self.running), "each start and close ends"
-        )
+        await self._wait_until(lambda: all(each.is_open for each in self.running), "each start and close ends")
         since, last = self.host.now, await self._open(self._new_disk(), is_writer=True)
         await self._wait_until(lambda: last.written_at > since or not last.is_open, "the latest start serves")
 

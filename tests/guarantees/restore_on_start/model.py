@@ -472,7 +472,7 @@ class Deployment:
     @step(1)
     async def start_twice_at_once(self):
         async def try_start():
-            with suppress(huton.BackupUnavailable):
+            with suppress(huton.BackupUnavailable, huton.Fenced):
                 started.append(await self.start_another())
 
         await self.write()

@@ -51,5 +51,5 @@ def test_a_restored_directory_opens(backups):
 def test_a_node_that_cannot_adopt_restore_on_start_is_refused(backups):
     order("first", backups, shared=False)
     backups.rename(backups.with_name("unmounted"))
-    with pytest.raises(huton.ConfigError, match="would not be stored.*cannot adopt them"):
+    with pytest.raises(huton.ConfigError, match=r"would not be stored.*cannot adopt them"):
         order_beside_worker("first", backups)

@@ -35,7 +35,7 @@ from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
-from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded, PermissionDenied
+from huton.errors import Fenced, InvalidRequest, NoLeader, NotShared, Overloaded, PermissionDenied
 
 R = TypeVar("R")
 
@@ -249,18 +249,17 @@ class RpcBackend:
         is_shared, reason, delay_s = self.connection.mapped_reader is not None, None, READY_RETRY_S_MIN
         try:
             while True:
-                if is_shared:
+                try:
                     # This comes first, because a node without a cluster answers nothing while a read waits.
-                    try:
-                        reason = await self.not_ready_reason()
-                    except (NoLeader, Overloaded):
-                        reason = None
-                if reason is None:
-                    with suppress(NoLeader, Overloaded):
+                    if not is_shared or (reason := await self.not_ready_reason()) is None:
                         await self.wait_for_cluster()
                         # A shared node is this machine's member, so its programs also wait for autopilot.
                         if not is_shared or await self.not_ready_reason() is None:
                             return
+                except Fenced:
+                    raise
+                except (NoLeader, Overloaded):
+                    reason = None
                 await trio.sleep(delay_s := min(1.5 * delay_s, READY_RETRY_S_MAX))
         except trio.Cancelled as cancelled:
             if is_shared:

@@ -16,6 +16,7 @@ from huton._runtime.backend.remote.connection import RpcConnection, WatchPositio
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.wire.rpc import ClientWelcome
+from huton.errors import Fenced
 
 RETRY_S: Final = 0.1
 
@@ -41,7 +42,7 @@ class RpcCursor:
         self._batches: deque[Batch[bytes]] = deque()
         self._poll_scope = trio.CancelScope()
         self._is_open = False
-        self._is_retrying = False
+        self._is_retrying = self._is_fenced = False
 
     @property
     def has_more(self) -> bool:
@@ -49,7 +50,7 @@ class RpcCursor:
 
     @property
     def in_contact(self) -> bool:
-        return self._connection.client.in_contact and not self._is_retrying
+        return self._connection.client.in_contact and not (self._is_retrying or self._is_fenced)
 
     async def open(self) -> None:
         self._handle = self._connection.new_handle()
@@ -74,8 +75,12 @@ class RpcCursor:
     async def _poll(self) -> None:
         try:
             # After an error, poll without waiting, so that ``in_contact`` shows the recovery immediately.
-            await self._fetch(0 if self._is_retrying else min(self._connection.long_poll_ns, KEEP_ALIVE_NS))
-            self._is_retrying = False
+            is_doubtful = self._is_retrying or self._is_fenced
+            await self._fetch(0 if is_doubtful else min(self._connection.long_poll_ns, KEEP_ALIVE_NS))
+            self._is_retrying = self._is_fenced = False
+        except Fenced:
+            self._is_fenced = True
+            raise
         except TRANSIENT_ERRORS:
             self._is_retrying = True
             await trio.sleep(RETRY_S)

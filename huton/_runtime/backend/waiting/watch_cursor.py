@@ -26,7 +26,7 @@ from huton.core.kv.keyspace import (
 from huton.core.replica.watchers import Watcher, Watchers
 from huton.core.statemachine import OMITTED
 from huton.core.statemachine import ChangeRecord as RecordedChange
-from huton.errors import NoLeader
+from huton.errors import Fenced, NoLeader
 
 KEEP_ALIVE_NS: Final = 4_000_000_000
 """An idle watch stream sends a keep-alive after this long, so that its client gets data at least every 5 seconds."""
@@ -149,6 +149,7 @@ class WatchCursor:
             NoLeader: the node has discovered a second cluster, and has stopped serving until an operator chooses one.
                 A cursor with *stream* set also raises this when it has no batches left and the member has lost contact
                 with its cluster. That cursor can be read again once contact is restored.
+            Fenced: no batch is left, and the node is fenced. The cursor can be read again once the node resumes.
             Closed, WrongThread, WrongProcess: as for every call on a node.
         """
         watcher = self.watcher
@@ -169,6 +170,8 @@ class WatchCursor:
                 self._revision = watchers.revision
                 return Batch(self._revision)
         if not watcher.has_more:
+            if watchers.fence is not None:
+                raise Fenced(watchers.fence)
             if self._stream and not watchers.in_contact:
                 raise NoLeader(NO_CONTACT_MESSAGE)
             # A remote client's next poll gets here again without a change, which does not make the watch busy.
