@@ -117,6 +117,8 @@ def _must_restore(
 ) -> bool:
     """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
     url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
+    if timeline is None and not local.last_write:
+        return True  # It was only ever opened to read.
     stored = survey.last_writes().get(local.cluster_id[:8], -1)
     is_stored = standing.is_backed_up if standing.is_outdated else stored >= local.last_write
     is_outdated, is_idle, is_replaceable = standing.is_outdated, False, False

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 
 from huton._runtime.eventloop.env import Env
-from huton._runtime.node.recovery.rejoin import set_data_aside
-from huton._runtime.node.stopped_member import is_unused
 from huton._util.system.loggers import get_logger
 from huton._util.system.tcp import gethostname
 from huton.config import Config, DirectoryConfig
@@ -36,14 +34,6 @@ def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
         if not (isinstance(config, DirectoryConfig) and config.adopts_name and error.stored_name):
             raise
         return env.open_storage(config.data_dir, error.stored_name, incarnation)
-
-
-def discard_if_unused(config: Config, env: Env, storage: Storage) -> Storage:
-    """Return *storage*, or an empty one in its place if it was only ever opened to read. Blocks."""
-    if not is_unused(storage):
-        return storage
-    log.info("%s has never taken a write, so the restore replaces it", config.data_dir)
-    return set_data_aside(env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
 
 
 def check_cluster_id(config: Config, storage: Storage) -> None:

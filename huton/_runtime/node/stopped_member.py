@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any, Final, cast
 
 import attrs
@@ -14,13 +13,11 @@ from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.recovery.startup import recover_replica
 from huton.core.bootstrap.force_new_cluster import apply_all_entries
-from huton.core.kv.timeline import TIMELINES_SINCE, read_timeline
 from huton.core.raft.types import Entry, Index, RaftConfig, RecoveredState
 from huton.core.replica import ReplicaConfig
 from huton.core.replica.applier import AppliedState
-from huton.core.replica.revisions import Revisions, revision_record
+from huton.core.replica.revisions import revision_record
 from huton.core.storage.interface import LiveState, Storage
-from huton.errors import CorruptRecord
 
 READ_BYTES: Final = 1 << 22
 
@@ -60,24 +57,6 @@ class StoppedMember(LocalNode):
 
     async def transfer_before_shutdown(self) -> None:
         """Do nothing: a stopped member never leads."""
-
-
-def is_unused(storage: Storage) -> bool:
-    """Return whether *storage* provably has a sole member that never took a write, and has no timeline. Blocks."""
-    info = storage.cluster_info
-    if info is None or info.configuration.version < TIMELINES_SINCE:
-        return False
-    with suppress(CorruptRecord):  # The node reports that when it starts.
-        saved = Revisions()
-        saved.restore(storage.state(), 0, info.configuration.version)
-        if saved.last_write:
-            return False
-        replayed = _ReplayedStorage(storage)
-        log, applied = replayed.recover(), replayed.applied
-        configurations = [info.configuration, log.snapshot.configuration, *[each for _, each in log.configurations]]
-        is_alone = all(member.id == storage.identity.node_id for each in configurations for member in each.members)
-        return is_alone and not applied.revisions.last_write and read_timeline(applied.overlay) is None
-    return False
 
 
 def replay_sole_member(storage: Storage) -> AppliedState | None:
