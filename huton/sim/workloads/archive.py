@@ -2,7 +2,6 @@
 
 Each process runs the production ``Shipper``, unless its member is the one that lacks the setting. The storage delays
 requests, fails them before or after their effect, and has outages that let compaction overtake the shipper.
-Once the archive has a base, ``huton.sim.workloads.timelines`` continues a copy of it.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from huton.errors import CorruptRecord
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS, Prefix, ShippingProcess, replay_objects
-from huton.sim.workloads.timelines import Deployment
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -51,11 +49,10 @@ class ArchiveWorkload:
 
     def __init__(self, world: BaseWorld, compare: Callable[[AppliedState], None]) -> None:
         self._compare = compare
-        self.prefix: Final = Prefix(world, "archive", 20)
+        self.prefix: Final = Prefix(world)
         self.draw: Final = self.prefix.draw
         self.begun_at = self.open = 0
         self._world = world
-        self._deployment: Deployment | None = None
         interval_ns = (40, 100, 200)[self.draw(3)] * MS
         self.retention: Final = Retention((400, 1_000, 60_000)[self.draw(3)] * MS, 1 + self.draw(2))
         self.rules: Final = ShippingRules(
@@ -101,9 +98,6 @@ class ArchiveWorkload:
         self._checks += 1
         if catalog.ranges and self._checks % RESTORE_EVERY == 0:
             self._restore(catalog)
-            if self._deployment is None:
-                self._deployment = Deployment(Prefix(world, "timelines", 400))
-                self._deployment.prefix.objects.update(self.prefix.objects)
         world.call_later(CHECK_INTERVAL_NS, self._check)
 
     def _check_gaps(self, catalog: Catalog) -> None:
@@ -188,11 +182,8 @@ class _Process(ShippingProcess):
     """The running process of *member*."""
 
     def __init__(self, workload: ArchiveWorkload, member: SimMember) -> None:
-        assert member.replica is not None, "the member is running"
-        super().__init__(workload.prefix, MS)
+        super().__init__(workload.prefix, member)
         self._workload = workload
-        self._member = member
-        self.replica, self.storage = member.replica, member.storage
         self._writes, self._applied, self._last_write = 0, -1, -1
         self._is_beginning = True
         self._known_end = -1
@@ -203,15 +194,9 @@ class _Process(ShippingProcess):
         )
         self.start_soon(self.shipper.run)
 
-    def is_alive(self) -> bool:
-        return self._member.replica is self.replica
-
-    def is_paused(self) -> bool:
-        return self._member.world.now < self._member.paused_until
-
     def now(self) -> int:
         self.last_write()  # Frequent calls tighten the bound.
-        return self._member.now()
+        return super().now()
 
     def last_write(self) -> int:
         """Return a lower bound on the index of the last write."""

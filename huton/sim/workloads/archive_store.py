@@ -12,19 +12,21 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.core.archive.catalog import BASE, Archived, Catalog
 from huton.core.archive.replay import Replay, replay_archive
-from huton.core.replica import Replica
 from huton.core.storage.interface import Identity, SnapshotReader, Storage
 from huton.core.storage.memory import MemoryStorage
 from huton.sim.option_types import MS
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
 
 
 T = TypeVar("T")
 
 OUTAGE_NS: Final = 400 * MS
 PAUSE_POLL_NS: Final = 70 * MS
+
+FAILURE_ODDS: Final = 20
 
 WALL_OFFSET_NS: Final = 1_800_000_000 * 10**9
 """The wall clocks show cluster time plus this, so that the time of each entry is known."""
@@ -33,21 +35,21 @@ SILENT: Final = logging.Logger("simulated", logging.CRITICAL)  # noqa: LOG001  #
 
 
 class Prefix:
-    """The ``objects`` under one prefix, by path. It has outages, and fails one in *odds* other requests."""
+    """The ``objects`` under one prefix, by path. It has outages, and fails one in ``FAILURE_ODDS`` other requests."""
 
-    def __init__(self, world: BaseWorld, name: str, odds: int) -> None:
+    def __init__(self, world: BaseWorld) -> None:
         self.world: Final = world
         self.objects: Final[dict[str, bytes]] = {}
-        self._name, self._odds, self._draws = name, odds, 0
+        self._draws = 0
 
     def draw(self, bound: int) -> int:
         self._draws += 1
-        return self.world.rng.between(0, bound - 1, self._name, self._draws)
+        return self.world.rng.between(0, bound - 1, "archive", self._draws)
 
     def fails(self) -> bool:
         world = self.world
-        is_down = world.rng.chance(4 / self._odds, f"{self._name} outage", world.now // OUTAGE_NS)
-        return world.now < world.options.heal_at_ns and (is_down or self.draw(self._odds) == 0)
+        is_down = world.rng.chance(4 / FAILURE_ODDS, "archive outage", world.now // OUTAGE_NS)
+        return world.now < world.options.heal_at_ns and (is_down or self.draw(FAILURE_ODDS) == 0)
 
 
 def replay_objects(catalog: Catalog, objects: dict[str, bytes], index: int, time_ms: int | None = None) -> Replay:
@@ -75,23 +77,19 @@ class _Spool:
 
 
 class ShippingProcess:
-    """The ``ShipperHost`` and the ``Store`` of one process. Requests take multiples of *latency_ns*."""
+    """The ``ShipperHost`` and the ``Store`` of the running process of *member*."""
 
-    replica: Replica
-    storage: MemoryStorage
-
-    def __init__(self, prefix: Prefix, latency_ns: int) -> None:
+    def __init__(self, prefix: Prefix, member: SimMember) -> None:
+        assert member.replica is not None, "the member is running"
         self.prefix: Final = prefix
-        self._latency_ns = latency_ns
+        self.replica, self.storage = member.replica, member.storage
+        self._member = member
 
     def is_alive(self) -> bool:
-        return True
-
-    def is_paused(self) -> bool:
-        return False
+        return self._member.replica is self.replica
 
     def now(self) -> int:
-        return self.prefix.world.now
+        return self._member.now()
 
     def utc(self) -> int:
         return WALL_OFFSET_NS + max(self.replica.cluster_time, self.replica.raft.clock.estimate(self.now()))
@@ -111,7 +109,7 @@ class ShippingProcess:
         world = self.prefix.world
 
         def wake(resume: Callable[[None], None]) -> None:
-            if self.is_alive() and self.is_paused():
+            if self.is_alive() and world.now < self._member.paused_until:
                 world.call_later(PAUSE_POLL_NS, lambda: wake(resume))
             elif self.is_alive():
                 resume(None)
@@ -119,12 +117,12 @@ class ShippingProcess:
         await CallbackFuture[None](lambda resume: world.call_later(duration_ns, lambda: wake(resume)))
 
     async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
-        await self.sleep(self.prefix.draw(2 * self._latency_ns))
+        await self.sleep(self.prefix.draw(2 * MS))
         return function(lambda: None)
 
     @asynccontextmanager
     async def open_snapshot(self) -> AsyncIterator[SnapshotReader]:
-        await self.sleep(self.prefix.draw(20 * self._latency_ns))
+        await self.sleep(self.prefix.draw(20 * MS))
         with closing(self.storage.read_snapshot()) as reader:
             yield reader
 
@@ -151,9 +149,6 @@ class ShippingProcess:
             raise FileNotFoundError
         return self.prefix.objects[name]
 
-    async def create_empty(self, name: str) -> None:
-        await self.upload(name, 0, lambda *_: b"")
-
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         await self.transfer(200 if name.endswith(BASE) else 3)
         self.prefix.objects[name] = b"".join([read(100, offset) for offset in range(0, size, 100)])
@@ -163,7 +158,7 @@ class ShippingProcess:
         await self.transfer(1)
         self.prefix.objects.pop(name, None)
 
-    async def transfer(self, latencies_max: int) -> None:
-        await self.sleep(self.prefix.draw(latencies_max * self._latency_ns))
+    async def transfer(self, ms_max: int) -> None:
+        await self.sleep(self.prefix.draw(ms_max * MS))
         if self.prefix.fails():
             raise BlockingIOError(errno.EAGAIN, "the storage replied 503")
