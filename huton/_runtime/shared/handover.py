@@ -32,7 +32,7 @@ class Offer:
     """States the deployment of a program, or of a successor that is ready to open the node.
 
     Attributes:
-        process: the program's process id. Programs before huton 0.8 do not state it.
+        process: the program's process id.
     """
 
     deployment: Deployment

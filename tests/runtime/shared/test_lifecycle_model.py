@@ -248,21 +248,15 @@ def test_lifecycle_keeps_each_promise():
 
 
 @pytest.mark.parametrize(
-    ("switches", "process", "data_version", "is_asked"),
-    [
-        ({"http"}, 0, DATA_VERSION, True),
-        (set(), 0, DATA_VERSION, False),
-        (set(), 1, DATA_VERSION, True),
-        ({"http"}, 1, 1, False),
-    ],
+    ("switches", "data_version", "is_asked"),
+    [({"http"}, DATA_VERSION, True), (set(), DATA_VERSION, True), ({"http"}, 1, False)],
 )
-def test_heir_must_run_the_settings_and_the_data_version(switches, process, data_version, is_asked):
-    """A program without a process id is of an older release, which starts a node only with its own settings."""
+def test_heir_must_run_the_data_version(switches, data_version, is_asked):
     lifecycle = Lifecycle(Program({"http"}).deployment, is_first=True)
     lifecycle.opened()
     lifecycle.attach("worker", data_version)
     lifecycle.programs["worker"] = attrs.evolve(Program(switches).deployment, data_version=data_version)
-    lifecycle.process_ids["worker"] = process
+    lifecycle.process_ids["worker"] = 1
     lifecycle.terminate(0)
 
     assert isinstance(lifecycle.tick(HEIR_DELAY_S, DATA_VERSION), AskForHeir) == is_asked
