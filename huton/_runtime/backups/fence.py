@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from huton._runtime.backups.archive_store import open_target
-from huton._runtime.backups.restore_source import claim
+from huton._runtime.backups.timeline import claim_numbers
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.local_node import LocalNode
@@ -115,7 +115,7 @@ class Fence:
     async def make_claim(self, survey: Survey, minimum: int = 0) -> Survey:
         """Fence all earlier instances, and return a survey from afterwards. Raises ``OSError``."""
         self._unique = self._env.random.randbytes(16)
-        self.floor, survey = await claim(self.store, survey, self._env, minimum, unique=self._unique)
+        self.floor, survey = await claim_numbers(self.store, survey, self._env, self._unique, minimum)
         self.claim = claim_path(self.floor, self._unique)
         self._takeover_at = self._env.clock.now() + TAKEOVER_NS * (len(survey.claims) > 1)
         return survey

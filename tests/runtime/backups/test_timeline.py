@@ -7,10 +7,10 @@ import errno
 import pytest
 import trio
 
-from huton._runtime.backups.timeline import OwnTimeline
+from huton._runtime.backups.timeline import OwnTimeline, claim_numbers
 from huton._runtime.node.restore import Origin
 from huton.core.archive.history import History, Timeline, history_path
-from huton.core.archive.prefix import CLAIM_SIZE
+from huton.core.archive.prefix import CLAIM_SIZE, survey_prefix
 from huton.errors import CommandFailed
 from tests.runtime.backups.disk import CLUSTER
 from tests.runtime.backups.fake_node import FakeNode, store_names
@@ -71,6 +71,15 @@ async def test_later_writes_of_the_source_raise_the_floor_and_only_a_rollback_re
 
     assert (history.timeline.floor, history.timeline.counts_as_write) == (2 * BUMP + CLAIM_SIZE, True)
     assert ("cdcdcdcd" in history.seen) == (not latest_of)
+
+
+@on_mock_time
+async def test_two_nodes_that_claim_after_the_same_listing_get_different_numbers(tmp_path):
+    store, env = MemoryStore(None), FakeNode(tmp_path).core.env
+    survey = await survey_prefix(store)
+
+    first, second = [(await claim_numbers(store, survey, env, unique * 16, 0))[0] for unique in (b"a", b"b")]
+    assert second - first >= CLAIM_SIZE
 
 
 @on_mock_time
