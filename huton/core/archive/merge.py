@@ -116,7 +116,7 @@ def merge_group(contents: Mapping[Archived, BinaryIO | None]) -> Iterator[Merge]
             if not merge.agrees_with(header, entries):
                 return  # Two copies of a directory have stored them, and only a replay can tell which one counts.
             has_jumped = abs(header.wall_offset - merge.header.wall_offset) > OFFSET_NS_MAX
-            if header.first <= merge.header.last or not (has_jumped or merge.size >= MERGED_BYTES):
+            if not has_jumped and (header.first <= merge.header.last or merge.size < MERGED_BYTES):
                 merge.add(segment, header, entries)
                 continue
         if merge is not None:

@@ -177,6 +177,20 @@ def test_failed_merges_and_a_fenced_one_lose_no_entry_and_move_no_time(seeds, mo
     run(main)
 
 
+@pytest.mark.parametrize("repeated", [1, 2])
+def test_an_upload_that_is_repeated_after_a_jump_of_the_clock_moves_no_time(repeated):
+    archive = Archive()
+    archive.append()
+    archive.append(2)
+    archive.offset += 5 * 10**9
+    archive.append(repeated=repeated)
+    for _ in range(3):
+        archive.append()
+
+    run(archive.merge)
+    archive.check()
+
+
 def test_the_number_of_segments_grows_with_the_logarithm_of_the_commits():
     @run
     async def _():
