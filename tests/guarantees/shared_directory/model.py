@@ -364,6 +364,8 @@ class Directory:
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
             is_expected = not self.is_restored
+        elif "is outdated" in str(error):
+            is_expected = self.may_be_outdated
         else:
             # A program without these settings may be waiting for a node that has them.
             has_met_restore = program.has_restore or str(error).startswith("restore: ")
@@ -629,9 +631,8 @@ class Directory:
     async def replace_disk(self):
         await self.reboot()
         old = self.random.choice([None, None, *self.old_disks[:-1]])
-        has_restore = "restore" in self.settings
         self._install_disk(old)
-        if old and has_restore:
+        if old and self.settings.keys() & {"backup_dir", "backup_url"}:
             # Until an application has compared it with the backups, other programs would use its outdated data.
             await self.repair()
             self.may_be_outdated = True
