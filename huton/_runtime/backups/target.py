@@ -34,9 +34,7 @@ class StoredBackups:
         guard: that of the running member.
     """
 
-    def __init__(
-        self, config: Config, cluster_id: str, archive: ClusterArchive | None = None, guard: CopyGuard | None = None
-    ) -> None:
+    def __init__(self, config: Config, cluster_id: str, archive: ClusterArchive | None, guard: CopyGuard) -> None:
         self._store = open_target(config)
         self.path: Final = self._store.url
         self._config = config
@@ -46,10 +44,6 @@ class StoredBackups:
         self._directory = BackupDirectory(config, cluster_id, self.path) if isinstance(self.path, Path) else None
         # With a local file in between, a slow upload does not keep the node's snapshot open.
         self._staging = self._directory or staging_directory(config)
-
-    @property
-    def _alias(self) -> str:
-        return "" if self._guard is None else self._guard.alias
 
     async def remove_incomplete(self, member: str | None = None) -> None:
         """See ``BackupDirectory``. An incomplete upload is not an object."""
@@ -63,8 +57,7 @@ class StoredBackups:
                 with suppress(StorageError):
                     backup = await self._verify(listed.name)
                     if backup.name == listed.name and start_ns <= backup.written_ns < stop_ns:
-                        is_own = self._guard is None or (await self._guard.prepare_backup() and not self._alias)
-                        return backup if is_own else None
+                        return backup if await self._guard.prepare_backup() and not self._guard.alias else None
         return None
 
     async def has(self, revision: int) -> bool:
@@ -73,8 +66,6 @@ class StoredBackups:
         async def is_listed() -> bool:
             return any(listed.revision == revision for listed in await self._list())
 
-        if self._guard is None:
-            return await is_listed()
         if not self._guard.may_be_copy and not await is_listed():
             return False
         return not await self._guard.prepare_backup() or await is_listed()
@@ -85,9 +76,9 @@ class StoredBackups:
         Raises:
             StorageError: the file does not read back as a complete backup.
         """
-        if self._guard is not None and not await self._guard.prepare_backup():
+        if not await self._guard.prepare_backup():
             raise OSError(errno.EEXIST, IS_COPY)
-        history, alias = None, self._alias
+        history, alias = None, self._guard.alias
         if self._archive is not None and not alias:
             with suppress(RequestError):  # A timeline needs a quorum to begin, but a final backup does not.
                 history = await self._archive.store_history()
@@ -104,9 +95,7 @@ class StoredBackups:
 
     async def _store_position(self, timeline: Timeline, backup: BackupFile) -> None:
         is_idle = not timeline.counts_as_write and backup.revision <= timeline.floor  # All copies have that state.
-        if self._guard is None or is_idle:
-            return
-        if entry := await self._guard.find_entry(timeline.name, backup.revision):
+        if not is_idle and (entry := await self._guard.find_entry(timeline.name, backup.revision)):
             position = Position(timeline.name, backup.written_ns // 10**9, backup.revision, entry)
             await self._store.create_empty(position.path)
 
@@ -124,7 +113,7 @@ class StoredBackups:
         earlier = set()
         history = survey = None
         with suppress(RequestError):  # The node is stopping before its timeline has begun.
-            history = None if self._archive is None or self._alias else await self._archive.get_history()
+            history = None if self._archive is None or self._guard.alias else await self._archive.get_history()
         if self._archive is not None and history is not None:
             survey = await self._archive.survey()
             earlier = {each.cluster for each in shares_retention(survey, history.timeline)}
@@ -147,7 +136,7 @@ class StoredBackups:
 
     async def find_conflict(self) -> str | None:
         """Return why a restore could not choose this cluster's last backup, or None."""
-        if self._guard is not None and self._alias:
+        if self._guard.alias:
             return self._guard.describe_conflict()
         return None if self._archive is None else await self._archive.find_conflict()
 
@@ -156,8 +145,8 @@ class StoredBackups:
         return [
             each
             for each in list_backups(await self._store.names())
-            if (each.cluster == (self._alias or self._cluster) or each.name in others)
-            and (self._directory is None or self._alias or await self._directory.is_genuine(each.name))
+            if (each.cluster == (self._guard.alias or self._cluster) or each.name in others)
+            and (self._directory is None or self._guard.alias or await self._directory.is_genuine(each.name))
         ]
 
     async def _verify(self, name: str) -> BackupFile:

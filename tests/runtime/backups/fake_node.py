@@ -9,6 +9,7 @@ import trio
 
 from huton._runtime.backups.directory import backup_name
 from huton._runtime.backups.outdated import CopyGuard, StartCheck
+from huton._runtime.backups.target import StoredBackups
 from huton._util.version import DATA_VERSION
 from huton.config import Config
 from huton.errors import CommandFailed
@@ -21,6 +22,17 @@ from tests.support.memory_store import URL, MemoryStore
 def store_names(*revisions, cluster=CLUSTER):
     """Store an empty object with the name of a backup for each of the *revisions*."""
     MemoryStore.objects.update({backup_name(cluster.hex(), 0, revision): b"" for revision in revisions})
+
+
+def stored_backups(config, cluster_id):
+    """Return the backups of a member that has no timeline, and whose directory has no copy."""
+
+    async def prepare_backup():
+        return True
+
+    return StoredBackups(
+        config, cluster_id, None, SimpleNamespace(alias="", may_be_copy=False, prepare_backup=prepare_backup)
+    )
 
 
 async def _run_sync(function):

@@ -28,11 +28,11 @@ import huton
 from huton._runtime import object_store
 from huton._runtime.backups import outdated
 from huton._runtime.backups import scheduler as backup_scheduler
-from huton._runtime.backups.target import StoredBackups
 from huton._util.object_url import parse_object_url
 from huton.core.archive.lineage import list_backups
 from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.guarantees.mode_parity.other_program import other_program
+from tests.runtime.backups.fake_node import stored_backups
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -186,7 +186,7 @@ def test_unrecorded_upload_is_found_unless_it_is_damaged(s3: Prefix) -> None:
     with open_node("data", backup_url=s3.url, backup_interval=300 * 86_400) as db:
         wait_until(lambda: db.metrics().backups.file is not None)
         name, cluster_id = db.metrics().backups.file, db.status().cluster_id
-    target = StoredBackups(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id)
+    target = stored_backups(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id)
 
     assert trio.run(target.find, 0, 2**63).name == name
     s3.objects.put(name, b"damaged")

@@ -20,6 +20,7 @@ from huton._util.system import files
 from huton.config import Config
 from huton.errors import CorruptRecord
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, as_root, blocks, content, descriptors_in, save
+from tests.runtime.backups.fake_node import stored_backups
 from tests.runtime.node.mock_time import on_mock_time
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
 from tests.support.waiting import DEADLINE_S, until
@@ -45,7 +46,7 @@ def path(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
 
 def open_directory(path: Path, cluster: bytes = CLUSTER, **settings: int) -> StoredBackups:
     config = Config(name="a", data_dir=path.parent / "data", backup_dir=path, **{"backup_keep": 2, **settings})
-    return StoredBackups(config, cluster.hex())
+    return stored_backups(config, cluster.hex())
 
 
 def new_file(path: Path, **settings: int) -> NewFile:

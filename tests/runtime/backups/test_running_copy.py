@@ -14,7 +14,7 @@ from huton.core.archive.plan import HISTORIES_KEPT
 from huton.core.archive.survey import Position
 from tests.guarantees.restore_on_start.world import Threads
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, save
-from tests.runtime.backups.fake_node import FakeNode, store_names
+from tests.runtime.backups.fake_node import FakeNode, store_names, stored_backups
 from tests.runtime.node.mock_time import on_mock_time
 from tests.support.memory_store import MemoryStore, use_memory_store
 
@@ -82,7 +82,7 @@ async def test_a_copy_applies_its_log_and_backs_up_only_writes_of_its_own(tmp_pa
     node = FakeNode(tmp_path, 0, unconfirmed=committed)
     node.committed, target = committed, StoredBackups(node.config, CLUSTER.hex(), None, node.guard)
     store_names(3)
-    await save(StoredBackups(node.config, CLUSTER.hex()), 7)
+    await save(stored_backups(node.config, CLUSTER.hex()), 7)
 
     assert await target.find(0, SECOND) is None, "the other copy's backup is not adopted"
     assert await target.has(committed) == (not has_writes)

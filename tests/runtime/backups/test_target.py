@@ -6,10 +6,11 @@ import pytest
 
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups.directory import BackupFile, backup_name
-from huton._runtime.backups.target import StoredBackups, expired_backups
+from huton._runtime.backups.target import expired_backups
 from huton.config import Config
 from huton.core.archive.lineage import list_backups
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, content, save
+from tests.runtime.backups.fake_node import stored_backups
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -21,7 +22,7 @@ def target(tmp_path, monkeypatch):
     Syncs(monkeypatch)
     (tmp_path / SNAPSHOTS_DIRECTORY).mkdir()
     config = Config(name="a", data_dir=tmp_path, backup_url=URL, backup_interval=10, backup_keep=3)
-    return StoredBackups(config, CLUSTER.hex())
+    return stored_backups(config, CLUSTER.hex())
 
 
 def store(revision, second, cluster=CLUSTER):
