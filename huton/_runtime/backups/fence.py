@@ -33,8 +33,8 @@ log: Final = get_logger("huton.backup")
 CLAIM_FILE: Final = "claim"
 
 FENCED_REMEDY: Final = (
-    "This node resumes if all later instances close without a write. If one was killed or has written, end all "
-    "programs that use this node, and start them again"
+    "This node resumes if all later instances close without a write. If one was killed or has written, restart this "
+    "node: end all programs that have its directory open, and start them again"
 )
 
 LEASE_NS: Final = 1_000_000_000
