@@ -193,7 +193,7 @@ async def test_backup_from_when_the_clock_was_ahead_is_not_adopted_later(cluster
     (directory,) = start(cluster).values()
     await cluster.sleep(5)
     (first,) = directory.files
-    directory.files.append(attrs.evolve(first, written_ns=first.written_ns + INTERVAL_NS, revision=0))
+    directory.files.append(attrs.evolve(first, written_ns=first.written_ns + INTERVAL_NS, revision=first.revision - 1))
     await cluster.sleep(INTERVAL_S)
 
     assert directory.started == 2

@@ -182,8 +182,13 @@ def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host
 
             await first.bucket("b").set("k", b"")
 
-        async with host.open(new := host.root / "new"):
-            with pytest.raises(huton.ConfigError, match="is not restored"):
+        async with host.open(unused := host.root / "unused") as reader, host.open(unused, **protected(host)) as node:
+            assert await node.bucket("b").get("k") == b""
+            assert await reader.bucket("b").get("k") == b""
+
+        async with host.open(new := host.root / "new") as writer:
+            await writer.bucket("b").set("other", b"")
+            with trio.fail_after(10), pytest.raises(huton.ConfigError, match="is not restored"):
                 async with host.open(new, **protected(host)):
                     pass
 
