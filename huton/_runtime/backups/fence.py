@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from huton._runtime.backups.archive_store import open_target
-from huton._runtime.backups.restore_source import claim
+from huton._runtime.backups.timeline import claim_numbers
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.local_node import LocalNode
@@ -31,6 +31,11 @@ from huton.errors import CorruptRecord, Fenced, FormatTooNew, NoLeader, Overload
 log: Final = get_logger("huton.backup")
 
 CLAIM_FILE: Final = "claim"
+
+FENCED_REMEDY: Final = (
+    "This node resumes if all later instances close without a write. If one was killed or has written, restart this "
+    "node: end all programs that have its directory open, and start them again"
+)
 
 LEASE_NS: Final = 1_000_000_000
 """A check permits linearizable reads for this long after it began. No write depends on a clock."""
@@ -110,7 +115,7 @@ class Fence:
     async def make_claim(self, survey: Survey, minimum: int = 0) -> Survey:
         """Fence all earlier instances, and return a survey from afterwards. Raises ``OSError``."""
         self._unique = self._env.random.randbytes(16)
-        self.floor, survey = await claim(self.store, survey, self._env, minimum, unique=self._unique)
+        self.floor, survey = await claim_numbers(self.store, survey, self._env, self._unique, minimum)
         self.claim = claim_path(self.floor, self._unique)
         self._takeover_at = self._env.clock.now() + TAKEOVER_NS * (len(survey.claims) > 1)
         return survey
@@ -202,11 +207,11 @@ class Fence:
         if self.is_fenced == (reason is not None):
             return
         self.is_fenced = reason is not None
-        self.node.set_fence(reason and f"{reason}; nothing was written")
+        self.node.set_fence(reason and f"{reason}; nothing was written. {FENCED_REMEDY}")
         if reason is None:
             log.warning("this instance has the highest claim in %s again, and resumes", self.store.url)
         else:
-            log.error("%s: this node refuses all requests until that changes, or until it is restarted", reason)
+            log.error("%s, so all requests fail. %s", reason, FENCED_REMEDY)
             self._wakeup.set()
 
     async def delete_lower(self) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from huton._lmdb.directory import PREVIOUS_DIRECTORY
-from huton._runtime.backups.fence import Fence
+from huton._runtime.backups.fence import FENCED_REMEDY, Fence
 from huton._runtime.backups.outdated import compare, describe_outdated, has_source_continued, read_stopped
 from huton._runtime.backups.restore_source import continue_latest, plan_start
 from huton._runtime.eventloop.env import Env
@@ -70,7 +70,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     if is_restart and record is not None:
         with reporting_errors(fence), suppress(FileNotFoundError):  # The survey tells a lost mount from an empty one.
             if list_claims(await fence.store.names(TIMELINES))[-1:] > [record.claim]:
-                raise Fenced(f"a later instance has started from {fence.store.url}")
+                raise Fenced(f"a later instance has started from {fence.store.url}. {FENCED_REMEDY}")
     await verify_state(env, storage)
     local = await read_stopped(config, env, storage)
     if local is None:
@@ -117,6 +117,8 @@ def _must_restore(
 ) -> bool:
     """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
     url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
+    if timeline is None and not local.last_write:
+        return True  # It was only ever opened to read.
     stored = survey.last_writes().get(local.cluster_id[:8], -1)
     is_stored = standing.is_backed_up if standing.is_outdated else stored >= local.last_write
     is_outdated, is_idle, is_replaceable = standing.is_outdated, False, False

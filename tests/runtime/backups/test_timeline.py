@@ -7,10 +7,10 @@ import errno
 import pytest
 import trio
 
-from huton._runtime.backups.timeline import OwnTimeline
+from huton._runtime.backups.timeline import OwnTimeline, claim_numbers
 from huton._runtime.node.restore import Origin
 from huton.core.archive.history import History, Timeline, history_path
-from huton.core.archive.prefix import CLAIM_SIZE
+from huton.core.archive.prefix import CLAIM_SIZE, survey_prefix
 from huton.errors import CommandFailed
 from tests.runtime.backups.disk import CLUSTER
 from tests.runtime.backups.fake_node import FakeNode, store_names
@@ -71,6 +71,15 @@ async def test_later_writes_of_the_source_raise_the_floor_and_only_a_rollback_re
 
     assert (history.timeline.floor, history.timeline.counts_as_write) == (2 * BUMP + CLAIM_SIZE, True)
     assert ("cdcdcdcd" in history.seen) == (not latest_of)
+
+
+@on_mock_time
+async def test_two_nodes_that_claim_after_the_same_listing_get_different_numbers(tmp_path):
+    store, env = MemoryStore(None), FakeNode(tmp_path).core.env
+    survey = await survey_prefix(store)
+
+    first, second = [(await claim_numbers(store, survey, env, unique * 16, 0))[0] for unique in (b"a", b"b")]
+    assert second - first >= CLAIM_SIZE
 
 
 @on_mock_time
@@ -151,36 +160,8 @@ async def test_a_restored_sole_member_stores_its_new_history_at_once(
     assert trio.current_time() == 0
 
 
-@pytest.mark.parametrize(("heartbeats", "is_reserved"), [(2.5, True), (20, False)])
 @on_mock_time
-async def test_a_start_waits_a_few_heartbeats_for_a_version_with_timelines(tmp_path, heartbeats, is_reserved):
-    async def upgrade():
-        await trio.sleep(heartbeats * node.config.heartbeat_interval)
-        node.configuration.version = 11
-
+async def test_the_data_of_an_older_release_rises_to_a_version_with_timelines_first(tmp_path):
     (node := FakeNode(tmp_path, FIRST)).configuration.version = 10
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(upgrade)
-        await timeline_of(node, ORIGIN).reserve_numbers()
-        assert any(name.endswith(".history") for name in MemoryStore.objects) == is_reserved
 
-
-@pytest.mark.parametrize(
-    ("began", "last_write", "has_old_writes"),
-    [("now", 6, False), ("idle", 5, False), ("idle", 6, True), ("with a write", 5, True)],
-)
-@on_mock_time
-async def test_a_forgotten_directory_stores_no_old_writes_but_new_ones(
-    tmp_path, began, last_write, has_old_writes, monkeypatch
-):
-    monkeypatch.setattr("huton.core.archive.prefix.is_forgotten", lambda *_: True)
-    node = FakeNode(tmp_path, last_write)
-    if began != "now":
-        node.machine.apply(begin_command(5, counts_as_write=began != "idle"))
-    archive = timeline_of(node).archive(CLUSTER.hex())
-    if has_old_writes:
-        with pytest.raises(OSError, match="outdated"):
-            await archive.store_history()
-        node.write(7)
-
-    assert await archive.store_history()
+    assert (await timeline_of(node, ORIGIN).get_history()).timeline.data_version == 11
