@@ -19,7 +19,7 @@ from huton.tasks import StepFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
 from huton.tasks._replay import Replayer
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.tasks.simulated import declare, in_memory, simulated, work
+from tests.tasks.simulated import declare, in_memory, race, simulated, work
 
 async_styles = pytest.mark.parametrize("style", ["asyncio", "awork", "trio"])
 
@@ -334,6 +334,86 @@ def test_a_compensation_follows_a_running_step_wherever_it_is(tasks, place):
     work(tasks, "asyncio")
 
     assert (run.result(0), effects) == (None, ["charged", "refunded"])
+
+
+@pytest.mark.parametrize("kind", ["gather", "future", "task"])
+@in_memory
+def test_gather_takes_any_future_and_cancels_it_after_an_error(tasks, kind):
+    def future_of(call):
+        if kind != "future":
+            return asyncio.gather(call) if kind == "gather" else asyncio.Task(call)
+        future = asyncio.Future()
+        asyncio.create_task(call).add_done_callback(lambda it: future.done() or future.set_result(it.result()))
+        return future
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        results = await context.gather(context.step("a", int, "1"), future_of(context.sleep("b", 0)))
+        with suppress(StepFailed):
+            await context.gather(other := future_of(context.event("never")), context.step("c", int, "x"))
+        return results, other.done()
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.result(0) == ([1, [None] if kind == "gather" else None], True)
+
+
+@pytest.mark.parametrize("cause", ["expiry", "expiry at a step", "lost race", "handler"])
+@in_memory
+def test_a_cancellation_delays_no_step_for_an_unrelated_one(tasks, cause):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        began = await context.step("began", time.time)
+        export = asyncio.create_task(context.step("export", asyncio.sleep, 100))
+        if cause == "expiry":
+            with suppress(TimeoutError), context.timeout("limit", 1):
+                await context.gather(context.event("a"), context.event("b"))
+        elif cause == "expiry at a step":
+            quote = asyncio.create_task(context.step("quote", time.sleep, 2))
+            with suppress(TimeoutError), context.timeout("limit", 1):
+                await quote
+        elif cause == "lost race":
+            await race(context, "limit", 1, context.gather(context.step("quote", time.sleep, 100)))
+        else:
+            reminder = asyncio.create_task(context.sleep("reminder", 50))
+            try:
+                await context.step("quote", int, "x")
+            except StepFailed:
+                reminder.cancel()
+        delay = await context.step("next", time.time) - began
+        await export
+        return delay
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.result(0) < 3
+
+
+@async_styles
+@pytest.mark.parametrize("cause", ["deadline", "deadline of transact", "lost race"])
+@in_memory
+def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted(tasks, style, cause):
+    effects, paths = [], set()
+
+    async def flow(context):
+        export = asyncio.create_task(context.step("export", time.sleep, 100))
+        await asyncio.gather(context.step("quote", int, "x"), return_exceptions=True)
+        bid = (context.transact if cause.endswith("transact") else context.step)("bid", lambda *_: effects.append(1))
+        try:
+            with context.timeout("limit", 5 if cause.startswith("deadline") else 200):
+                await (race(context, "patience", 5, bid) if cause == "lost race" else bid)
+            paths.add("in time")
+        except TimeoutError:
+            paths.add("late")
+        await context.gather(export, context.step("withdraw", int))
+        await context.sleep("replay", 0)
+
+    run = declare(tasks, style, flow, tries=1).enqueue()
+    work(tasks, style)
+
+    assert (run.result(0), effects, paths) == (None, [], {"in time" if cause == "lost race" else "late"})
 
 
 @async_styles

@@ -285,8 +285,9 @@ class Branch(_Numbered, asyncio.Task[Any]):
     def undoes(self, work: Mapping[T, Branch]) -> list[T]:
         """Return the *work* that this task may be undoing. Each item maps to the task that has begun it.
 
-        After an error, a task and its ancestors may undo the work of the tasks that it had started. A cancelled task
-        may also undo its own. The tasks that they start from then on do the same.
+        If a task fails, its parent and their ancestors may undo the work of all tasks that the parent had started. If a
+        task cancels another after an error, that holds only for the cancelled one. A cancelled task may also undo the
+        work that the cancellation has left behind. The tasks that they start from then on do the same.
         """
 
         def is_abandoned(task: Branch) -> bool:
@@ -300,7 +301,7 @@ class Branch(_Numbered, asyncio.Task[Any]):
         """Note that a cancellation has left work of this task behind."""
         for each in self.lineage:
             if each.cancelling():
-                each._abandon(each)
+                each._abandon(self)
 
     def _note_error(self) -> None:
         for each in self.lineage:
@@ -311,8 +312,10 @@ class Branch(_Numbered, asyncio.Task[Any]):
 
     def cancel(self, msg: Any = None) -> bool:
         is_cancelled = super().cancel(msg)
-        if is_cancelled and sys.exception() is not None and (caller := _current_branch()) is not None:
-            caller._note_error()  # As a task group does after an error in its own block.
+        if is_cancelled and (error := sys.exception()) is not None and (caller := _current_branch()) is not None:
+            # As a task group does if its own block fails or is cancelled.
+            for each in caller.lineage if isinstance(error, Exception) else (caller,):
+                each._abandon(self)
         return is_cancelled
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
@@ -328,6 +331,17 @@ class Branch(_Numbered, asyncio.Task[Any]):
             if getattr(self.get_coro(), "__qualname__", "") not in loop.unordered:
                 loop.refuse("as_completed")
         super().add_done_callback(callback, context=copy_context() if context is None else context)
+
+
+def as_task(awaitable: Awaitable[T]) -> asyncio.Task[T]:
+    """Return a task of the running loop for *awaitable*. Unlike other futures, it has a fixed place in a set."""
+
+    async def relay() -> T:
+        return await awaitable
+
+    if isinstance(awaitable, Branch):
+        return awaitable
+    return asyncio.create_task(awaitable if asyncio.iscoroutine(awaitable) else relay())
 
 
 def _current_branch() -> Branch | None:

@@ -20,7 +20,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import attrs
 
@@ -108,8 +108,7 @@ class Branches:
         async def begin() -> T:
             try:
                 value: Any = workflow()  # A decorator may return a result without calling the function.
-                result: T = await value if inspect.isawaitable(value) else value
-                return result
+                return cast("T", await value if inspect.isawaitable(value) else value)
             finally:
                 attempt.is_over = True
 
@@ -177,10 +176,10 @@ class Branches:
 
     # ------------------------------------------------------------------ calls of the branches
 
-    async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[], bool] = lambda: False) -> T:
+    async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[bool], bool]) -> T:
         """Run *operation* in the worker's loop. If the caller is cancelled, it continues unless *may_cancel*.
 
-        It begins after the running steps that it may undo. A replay cannot tell that it was delayed.
+        It begins after the running steps that it may undo. *may_cancel* is told whether it still waits for those.
         """
         running, done, branch = Running(), asyncio.Future[None](loop=self.loop), self.loop.branch
         earlier = branch.undoes(self._steps)
@@ -198,11 +197,10 @@ class Branches:
             await done
         except asyncio.CancelledError:
             branch.note_cancellation()
-            if not self._attempt.is_over and may_cancel():
+            if not self._attempt.is_over and may_cancel(not all(each.done() for each in earlier)):
                 running.cancel()
             raise
-        result: T = running.future.result()
-        return result
+        return cast("T", running.future.result())
 
     async def turn(
         self,

@@ -215,7 +215,7 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        may_cancel: Callable[[], bool] = lambda: False,
+        may_cancel: Callable[[bool], bool] = lambda _: False,
         *,
         check: Callable[[], Awaitable[None]] | None = None,
     ) -> Step:
@@ -232,9 +232,9 @@ class BaseContext:
             while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
                 exempt = tuple(each for each in blocks if each.position.has_passed(f"{kind}/{name}"))
                 with stepping(exempt):
-                    await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
+                    await self._admit(runtime, kind, name, bound := tuple(it for it in blocks if it not in exempt))
                 with stepping(blocks), suppress(DeadlinePassed):
-                    return await self._perform(runtime, kind, name, operation, may_cancel)
+                    return await self._perform(runtime, kind, name, operation, may_cancel, blocks=bound)
                 if branches is not None:
                     self._replay_log.put(f"last_try/{name}", list(branches.next_order()))
                     await self._await_last_try(branches, name, blocks)
@@ -277,7 +277,7 @@ class BaseContext:
             if branches is None:
                 await self._at_once(runtime, partial(self._look, waits=due))
             else:
-                await branches.step(partial(branches.look, due))
+                await branches.step(partial(branches.look, due), lambda _: False)
 
     async def _check_return(self, runtime: Runtime) -> None:
         """Apply the ``PathCheck`` to a workflow whose function has returned."""
@@ -306,9 +306,11 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        may_cancel: Callable[[], bool],
+        may_cancel: Callable[[bool], bool],
+        *,
+        blocks: tuple[Block, ...],
     ) -> Step:
-        """Run the *operation* of a new step."""
+        """Run the *operation* of a new step, unless one of *blocks* has become due while it waited for other steps."""
         attempt, branches, replay_log = self._attempt, self._branches_for(runtime), self._replay_log
         is_reaction = name in self._used
         failures = list(attempt.failures) if is_reaction else []
@@ -328,6 +330,8 @@ class BaseContext:
                 store.save_step(self.id, step)
 
         async def run() -> tuple[Step, Exception | None]:
+            if time_left(blocks) <= 0:
+                raise DeadlinePassed
             self._operations.append(None)
             try:
                 needed = replay_log.changes
@@ -512,14 +516,14 @@ class BaseContext:
                     attempt.finish_in_thread(lambda: complete(save(BLOCKING, returned[0])))
                 raise
 
-        def is_deliberate() -> bool:
+        def is_intended() -> bool:
             """A task group cancels a step after a sibling's failure, but the next try would only repeat it."""
             return attempt.handled == len(attempt.raised)
 
         try:
-            step = await self._once(runtime, "step", name, operation, lambda: is_awaiting and is_deliberate())
+            step = await self._once(runtime, "step", name, operation, lambda it: (it or is_awaiting) and is_intended())
         except (asyncio.CancelledError, trio.Cancelled):
-            if is_deliberate() and not attempt.is_over and self._history.outcome("step", name) is None:
+            if is_intended() and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
             raise
         if step.error == list(STEP_CANCELLED):
@@ -746,8 +750,7 @@ class BaseContext:
         if step.error is None:
             if is_first:  # A shortcut serves the first call of each replay.
                 self._add_shortcut(step, partial(child._task._result_loader, step.value, step.exact))
-            result: T = child._task._load_result(step.value, step.exact)
-            return result
+            return cast("T", child._task._load_result(step.value, step.exact))
         if step.error[0] == CANCELLED_ERROR:
             raise self._final(TaskCancelled(f"{subject} was cancelled"), step)
         raise self._final(TaskFailed(subject, *step.error), step)
