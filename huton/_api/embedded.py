@@ -20,7 +20,7 @@ from huton._runtime.backend.remote.handlers import install_rpc_handler, serve_in
 from huton._runtime.backend.remote.local_clients import serve_key_holder
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import ThreadGuard, register_member
-from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
+from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, open_storage
 from huton._runtime.node.credentials_file import CredentialsFile
 from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
@@ -41,7 +41,7 @@ from huton.config import (
 from huton.core.peers import AddressBook
 from huton.core.storage.interface import Storage
 from huton.core.wire.bootstrap import MEMBERS_MAX
-from huton.errors import ConfigError, StorageError
+from huton.errors import ConfigError, Fenced, StorageError
 
 if TYPE_CHECKING:
     from huton._runtime.backups.service import NodeBackups
@@ -90,8 +90,6 @@ async def open_embedded(
         if isinstance(config, DirectoryConfig):
             check_stored_cluster(config, storage)
             config = attrs.evolve(config, name=storage.identity.name)
-        if must_fetch and restores_on_start(config):
-            storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         if config.restore and storage.cluster_info is not None and not (is_restart or restores_on_start(config)):
             from huton._runtime.node.ignored_restore import check_is_restored
 
@@ -227,7 +225,7 @@ async def _compacting_afterwards(local_node: LocalNode) -> AsyncIterator[None]:
 
 
 async def _remove_after_restore(backend: LocalBackend, env: Env, download: Path) -> None:
-    with suppress(trio.ClosedResourceError):
+    with suppress(trio.ClosedResourceError, Fenced):
         try:
             await backend.wait_ready()
         finally:

@@ -26,7 +26,7 @@ from huton._util.system.forks import real_pid
 from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import INTEGER_MAX, KEYS_MAX, check_revision, describe_value, to_builtin
 from huton.core.kv.queries import ChangesQuery, TransactionQuery
-from huton.errors import HutonError, InvalidRequest, WrongProcess, WrongType
+from huton.errors import Fenced, HutonError, InvalidRequest, WrongProcess, WrongType
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 
@@ -35,6 +35,8 @@ D = TypeVar("D")
 
 log: Final = get_logger("huton.node")
 
+
+FENCED_RETRY_S: Final = 0.25
 
 KEY_OVERHEAD_BYTES: Final = 200
 """What each key adds to the size of a mirror besides its own bytes and those of its value: the Python objects."""
@@ -313,7 +315,10 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         reason: Exception = Closed("the node of this mirror is closed")
         try:
             while True:
-                self._apply(await self._watch.next())
+                try:
+                    self._apply(await self._watch.next())
+                except Fenced:  # ``in_contact`` shows that, and the node may resume.
+                    await trio.sleep(FENCED_RETRY_S)
         except Exception as error:
             if not isinstance(error, Closed):
                 log.warning("the mirror of prefix %r has stopped: %s", self._prefix, error)

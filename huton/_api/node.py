@@ -593,6 +593,7 @@ class Node:
         With autopilot, a node that has just started also waits until a rolling deployment may stop the next member.
 
         Raises:
+            Fenced: a later instance with restore on start has fenced the node.
             Closed: the node is closed.
         """
         await self._backend.wait_ready()

@@ -61,9 +61,13 @@ class Watch(Generic[V, K]):
     has the changes, because the start revision is too old or the consumer is too slow, the watch sends the current
     contents instead, starting with a ``reset`` batch.
 
-    Entering the block can raise the errors of a linearizable read. After that, the watch raises only two errors. It
-    raises ``Closed`` when the node is closed. It raises ``NoLeader`` if the node has discovered a second cluster and
-    stopped serving until an operator chooses one (see docs/operate/backup.md).
+    Entering the block can raise the errors of a linearizable read. After that, the watch raises only these errors:
+
+    - ``Closed`` when the node is closed.
+    - ``Fenced`` while a later instance with restore on start has fenced the node. Once the node resumes, the next call
+      continues from the same position.
+    - ``NoLeader`` if the node has discovered a second cluster and stopped serving until an operator chooses one (see
+      docs/operate/backup.md).
 
     A value that the bucket's codec cannot decode does not affect other changes. Accessing that ``change.value`` raises
     ``InvalidRequest``, and ``batch.update`` raises it after applying all other changes.
