@@ -7,6 +7,7 @@ import threading
 import traceback
 from contextlib import aclosing, suppress
 from datetime import timedelta
+from typing import TypedDict
 
 import anyio
 import pytest
@@ -31,6 +32,15 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="needs SIGSTOP"),
 ]
+
+
+class Row(TypedDict):
+    """A value with an index."""
+
+    name: str
+
+
+BY_NAME = huton.Index(Row, "name")
 
 APIS = {"trio": huton, "asyncio": huton.aio}
 
@@ -144,10 +154,17 @@ async def walk_data(walk, bucket):
 
 
 async def walk_buckets(walk, node, prefix):
-    for bucket in (node.bucket(f"{prefix}raw"), node.bucket(f"{prefix}coded", key_type=str)):
+    for is_coded, bucket in enumerate([node.bucket(f"{prefix}raw"), node.bucket(f"{prefix}coded", key_type=str)]):
         await walk_data(walk, bucket)
         await walk(bucket.usage)
         await walk(bucket.set_size_limit, None)
+        indexed = node.bucket(f"{prefix}indexed", type=Row) if is_coded else node.bucket(f"{prefix}rows")
+        await walk(indexed.create_index, BY_NAME)
+        await walk(indexed.indexes)
+        await walk(indexed.find, BY_NAME)
+        async with node.transaction() as reading:
+            await walk(indexed.within(reading).find, BY_NAME)
+        await walk(indexed.drop_index, BY_NAME)
         transaction = await walk(node.transaction().__aenter__)
         await walk(bucket.within(transaction).delete, "k")
         await walk_data(walk, bucket.within(transaction))
