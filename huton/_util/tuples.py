@@ -28,6 +28,7 @@ _LONG_FROM: Final = 2**64 - 1
 """The smallest magnitude that has a length byte, as in FoundationDB's binding for Python."""
 
 _STRING_END: Final = re.compile(rb"\x00(?!\xff)")
+_PRINTABLE: Final = re.compile(rb"[ -~]*")
 
 
 def pack(parts: Iterable[Part]) -> bytes:
@@ -68,6 +69,12 @@ def unpack(data: bytes) -> tuple[Part, ...] | None:
         return tuple(parts) if pack(parts) == data else None
     except (ValueError, IndexError):
         return None
+
+
+def quote_key(key: bytes) -> str:
+    """Return *key*, whose type is unknown, for a message. Messages are stored, so this uses no Unicode tables."""
+    parts = None if _PRINTABLE.fullmatch(key) else unpack(key)  # Text such as a MAC address may look like a UUID.
+    return ascii(parts[0] if len(parts) == 1 else parts)[:200] if parts else repr(key[:100])
 
 
 def _unpack_part(data: bytes, position: int) -> tuple[Part, int]:

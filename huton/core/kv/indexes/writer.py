@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from huton._util.pacing import pace
+from huton._util.tuples import quote_key
 from huton.core.kv.indexes.state import (
     BUILDS_KEY,
     INDEXES_MAX,
@@ -185,7 +186,7 @@ class BucketIndexes:
         self._spend(size // ENTRY_BYTES_PER_UNIT)
         if (holder := self._take(index, entry, key, size)) is not None:
             label = index.definition.label
-            raise UniqueViolation(f"the keys {key[:100]!r} and {holder[:100]!r} cannot have the same {label}")
+            raise UniqueViolation(f"the keys {quote_key(key)} and {quote_key(holder)} cannot have the same {label}")
         return size
 
     def _refuse(self, index: StoredIndex, error: CommandFailed) -> None:
