@@ -52,6 +52,8 @@ def describe_field(cls: Any, name: str, *, by_alias: bool) -> tuple[list[str], K
             f"cannot index {cls.__name__}.{name}, which has the type {annotation}: expected str, int, Decimal, float, "
             "bool, datetime, date or UUID, or an enum or a Literal of one of them, optionally with None"
         )
+    if hasattr(default, "is_required"):  # pydantic's ``Field``, in a model or a dataclass.
+        default = msgspec.NODEFAULT if default.is_required() or default.default_factory else default.default
     if not all(isinstance(each, str) for each in names):
         raise TypeError(f'cannot index {cls.__name__}.{name} with codec="plain-json", which reads its alias path')
     is_absent = default is msgspec.UNSET or (msgspec.UnsetType in types and default is msgspec.NODEFAULT)
@@ -62,10 +64,7 @@ def _model_fields(cls: Any, by_alias: bool) -> dict[str, tuple[list[Any], Any]]:
     if cls.__pydantic_root_model__:
         raise TypeError(f"cannot index {cls.__name__}, which is not stored as a JSON object")
     return {
-        name: (
-            [each for each in read_aliases(field) if by_alias and each not in (None, name)] + [name],
-            msgspec.NODEFAULT if field.is_required() or field.default_factory else field.default,
-        )
+        name: ([each for each in read_aliases(field) if by_alias and each not in (None, name)] + [name], field)
         for name, field in cls.model_fields.items()
         if not field.exclude
     }

@@ -3,9 +3,11 @@
 
 import enum
 import pickle
+import re
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
+from math import inf
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -17,6 +19,8 @@ import pytest
 from typing_extensions import TypeAliasType
 
 import huton
+from huton._api.codecs import make_coder
+from huton._api.coded_bucket import CodedBucket
 from tests.api.indexes.store import new_bucket, write_raw
 from tests.runtime.backend.fake_backend import run_now
 
@@ -124,6 +128,11 @@ class Box(Generic[T]):
     content: T | None = None
 
 
+@pydantic.dataclasses.dataclass
+class Constrained:
+    x: str = pydantic.Field("none", min_length=1)
+
+
 @attrs.define
 class WithAttrs:
     x: str = attrs.field(default="none", alias="ex")
@@ -131,7 +140,7 @@ class WithAttrs:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-@pytest.mark.parametrize("cls", [Aliased, WrittenByAlias, Crossed, Renamed, Box[int], WithAttrs])
+@pytest.mark.parametrize("cls", [Aliased, WrittenByAlias, Crossed, Renamed, Box[int], Constrained, WithAttrs])
 def test_names_and_defaults_agree_with_the_decoder(cls, codec):
     bucket, index = indexed(cls, "x", codec=codec)
     for number, text in enumerate(["{}", '{"x":"a"}', '{"X":"b"}', '{"ex":"c"}', '{"x":"a","X":"b","ex":"c"}']):
@@ -296,6 +305,41 @@ def test_a_lookup_accepts_equal_values_of_other_types():
 
     assert found(bucket, index, Text("blue"), Time.fromtimestamp(NOON.timestamp(), UTC), Decimal(2)) == ["key"]
     assert found(bucket, index, Color.BLUE, NOON.astimezone(timezone(timedelta(hours=-3))), Level.LOW) == ["key"]
+
+
+def test_a_url_that_was_read_can_be_looked_up():
+    bucket, index = indexed(cls := MAKERS["model"](pydantic.HttpUrl), "x")
+    run_now(bucket.set("key", cls(x="http://a.example")))
+
+    assert found(bucket, index, run_now(bucket.get("key")).x) == ["key"]
+
+
+@pytest.mark.parametrize("kind", [int, float, Decimal])
+def test_a_bound_may_be_infinite(kind):
+    bucket, index = indexed(cls := MAKERS["dataclass"](kind | None), "other", "x")
+    run_now(bucket.set_many({"a": cls(None), "b": cls(kind(-5)), "c": cls(kind(5)), "d": cls(kind(0), other=1)}))
+
+    assert found(bucket, index, 0, start=-inf, stop=Decimal("Infinity")) == ["b", "c"]
+    assert found(bucket, index, 0, start=inf) == found(bucket, index, 0, stop=-inf) == []
+
+
+@pytest.mark.parametrize(
+    ("key_type", "key", "shown"),
+    [
+        (int, 7, "7"),
+        (tuple[str, int], ("é", 7), r"('\xe9', 7)"),
+        (str, "00:1a:2b:3c:4d:5e", "b'00:1a:2b:3c:4d:5e'"),  # These bytes are also a packed UUID.
+    ],
+)
+def test_an_error_shows_a_key_as_the_program_wrote_it(key_type, key, shown):
+    bucket = CodedBucket(new_bucket(None), make_coder("json", None, key_type))
+    run_now(bucket.create_index(huton.Index(Box, "x", unique=True)))
+    write_raw(bucket, "holder", "{}")
+
+    with pytest.raises(huton.UniqueViolation, match=re.escape(f"the keys {shown} and b'holder' ")):
+        run_now(bucket.set(key, {}))
+    with pytest.raises(huton.CommandFailed, match=re.escape(f"the key {shown} does not fit")):
+        run_now(bucket.set(key, {"x": 1}))
 
 
 def test_a_cursor_of_another_index_or_of_a_scan_is_refused():
