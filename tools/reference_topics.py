@@ -82,7 +82,7 @@ your code does. The index reads it where the bucket's codec does: under a `Struc
 
 A missing field has its constant default. If it has none, or only a factory, the write is refused. `UNSET` and the
 absent key of a `TypedDict` count as `None`. An index follows the stored JSON, so it sees what serializers write, and
-not what validators or [patches](#patches) make of that.
+not what validators or [patches](#patches) make of that. `Index` refuses a model's `str` field that has a serializer.
 
 A write that does not fit raises `CommandFailed` with the `code` "not-indexable", and a duplicate raises
 `UniqueViolation`. Either undoes the whole call, transaction, `MULTI` or script, and `transact` does not retry. An

@@ -21,7 +21,7 @@ import attrs
 import msgspec
 
 from huton._api.values.classes import Classes, HiddenField, is_record
-from huton._api.values.copies import check_copy, count_secrets
+from huton._api.values.copies import check_copy, count_secrets, with_field_defaults
 from huton._api.values.declared_types import from_json
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
 from huton._api.values.exact import check_read, find_needed, find_patch
@@ -82,7 +82,7 @@ class TypedCodec:
         self._may_lose_aliases = any(_writes_unread_alias(each, by_alias) for each in models)
         hook = partial(load_model, by_alias=by_alias)
         with _unchanged_classes(value_type):
-            self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=hook).decode
+            self._decode = with_field_defaults(module.Decoder(value_type, dec_hook=hook).decode, value_type)
         self._encode_native = msgspec.json.Encoder(enc_hook=_native_model).encode if is_native else self._encode
         if self._is_json and is_model(value_type):
             self._decode = partial(parse_model, value_type, value_type.model_validate_json, by_alias)

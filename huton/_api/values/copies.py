@@ -6,13 +6,16 @@ subclass by the rules of the declared class.
 
 from __future__ import annotations
 
+import dataclasses
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Any
 
+import msgspec
+
 from huton._api.values.classes import CLASSES_MAX, HiddenField, is_record, layout_of
-from huton._api.values.pydantic_models import dump_model, is_model, is_pydantic_dataclass, load_model
+from huton._api.values.pydantic_models import dump_model, is_field_info, is_model, is_pydantic_dataclass, load_model
 from huton._api.values.redaction import (
     Field,
     call_cached,
@@ -101,6 +104,25 @@ def _was_given(record: Any, name: str) -> bool:
     """Return whether the field *name* of *record* has received data from the encoding."""
     layout, item = layout_of(type(record)), getattr(record, name, None)
     return layout is not None and name in (layout.given(record) or ()) and has_data(item)
+
+
+def with_field_defaults(decode: Callable[[bytes], object], kind: Any) -> Callable[[bytes], object]:
+    """Correct msgspec's *decode* for *kind*. It takes pydantic's ``Field`` for the value of a missing field."""
+    classes = filter(is_pydantic_dataclass, parts_of(kind, in_records=True))
+    if not any(is_field_info(each.default) for it in classes for each in dataclasses.fields(it)):
+        return decode
+
+    def complete(data: bytes) -> object:
+        for part in _parts(value := decode(data), in_models=False):
+            for each in dataclasses.fields(part) if is_pydantic_dataclass(type(part)) else ():
+                if is_field_info(each.default) and getattr(part, each.name, None) is each.default:
+                    info: Any = each.default
+                    if info.is_required():
+                        raise msgspec.ValidationError(f"Object missing required field `{each.name}`")
+                    object.__setattr__(part, each.name, info.get_default(call_default_factory=True))
+        return value
+
+    return complete
 
 
 def _parts(value: Any, *, in_models: bool = True) -> Iterator[Any]:

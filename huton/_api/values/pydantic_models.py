@@ -31,6 +31,21 @@ def is_pydantic_dataclass(kind: object) -> bool:
     return module is not None and isinstance(kind, type) and any(map(module.is_pydantic_dataclass, kind.__mro__))
 
 
+def is_field_info(default: object) -> bool:
+    """Return whether *default* is the result of pydantic's ``Field``."""
+    return isinstance(default, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
+
+
+def rewrites_text(kind: Any, name: str) -> bool:
+    """Return whether pydantic's class *kind* has its own way to write the field *name*, such as a serializer."""
+    if not is_model(kind):
+        return False
+    serializers = kind.__pydantic_decorators__.field_serializers.values()
+    markers = {type(each).__name__ for each in kind.model_fields[name].metadata}
+    has_marker = not markers.isdisjoint(("EncodedStr", "Json", "PlainSerializer", "WrapSerializer"))
+    return has_marker or any(name in each.info.fields for each in serializers)
+
+
 def overrides_dump(kind: Any, method: str = "model_dump") -> bool:
     """Return whether *kind* is a model with its own *method*, which pydantic does not call for a part of a value."""
     return is_model(kind) and getattr(kind, method) is not getattr(sys.modules["pydantic.main"].BaseModel, method)

@@ -312,6 +312,14 @@ def test_handles_that_cannot_be_pickled_can_be_copied(tmp_path: Path) -> None:
         assert node.bucket("b").get("k") == b"1"
 
 
+def test_the_buckets_of_views_and_transactions_can_be_copied(tmp_path):
+    with huton.sync.open(tmp_path, shared=False) as node:
+        with node.transaction() as transaction:
+            copy.copy(transaction.bucket("b", codec="json")).set("k", 1)
+        with node.view() as view:
+            assert copy.copy(view.bucket("b")).get("k") == b"1"
+
+
 @pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy, send])
 def test_a_handle_keeps_the_attributes_that_a_program_has_added(node: huton.sync.Node, duplicate: Any) -> None:
     bucket, other_nodes = (

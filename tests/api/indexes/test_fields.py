@@ -182,6 +182,16 @@ class Hidden(pydantic.BaseModel):
     path: str = pydantic.Field("", validation_alias=pydantic.AliasPath("a", 0))
 
 
+class Rewritten(pydantic.BaseModel):
+    encoded: pydantic.Base64Str
+    nested: pydantic.Json[str]
+    short: str
+
+    @pydantic.field_serializer("short")
+    def shorten(self, text):
+        return text[:3]
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -191,6 +201,7 @@ class Hidden(pydantic.BaseModel):
         ((Box, "y"), "Box stores no field 'y': expected one of 'x', 'content'"),
         ((Renamed, "X"), "no field 'X'"),
         ((WithAttrs, "_secret"), "no field '_secret'"),
+        *[((Rewritten, name), "its serializer") for name in Rewritten.model_fields],
         ((Hidden, "x"), "no field 'x'"),
         ((Hidden, "password"), "cannot index Hidden.password"),
         ((make_dataclass("Row", [("x" * 300, str)]), "x" * 300), "cannot index"),

@@ -16,6 +16,7 @@ from pydantic import BaseModel, PlainSerializer, WrapSerializer
 from pydantic_core import core_schema
 
 from huton import InvalidRequest
+from huton._api.codecs import make_coder
 from tests.api.values.routes import NOW, ROUTES, SECRET, through
 
 T = TypeVar("T")
@@ -170,3 +171,17 @@ def test_a_declared_type_argument_masks_a_field(route, prefix, generic):
 def test_an_exact_codec_keeps_a_sorted_list_beside_a_masked_field(route):
     kind, value = record("model", [FORMATTED[5], FORMATTED[7], MASKED[0]])
     assert through(route, "exact-", kind, value)[1] == value
+
+
+@pytest.mark.parametrize("codec", ["json", "plain-json", "exact-json"])
+def test_a_field_that_an_older_value_lacks_gets_its_default_or_is_required(codec):
+    @pydantic.dataclasses.dataclass(frozen=True)
+    class Order:
+        count: int = pydantic.Field(gt=0)
+        notes: list[str] = pydantic.Field(default_factory=list)
+
+    coder = make_coder(codec, dict[str, list[Order]])
+
+    assert coder.decode(b"key", b'{"a":[{"count":1}]}') == {"a": [Order(1, [])]}
+    with pytest.raises(InvalidRequest, match="missing required field `count`"):
+        coder.decode(b"key", b'{"a":[{}]}')
