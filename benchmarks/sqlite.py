@@ -35,7 +35,7 @@ _number: Final = count().__next__
 
 def measure_sqlite(directory: Path, rounds: int, seconds: float) -> dict[str, Any]:
     """Measure each case in *rounds* alternating rounds of *seconds* each."""
-    results = {}
+    results: dict[str, Any] = {}
     with closing(sqlite3.connect(directory / "sqlite", isolation_level=None)) as database:
         database.executescript("pragma journal_mode=wal; pragma synchronous=full")
         database.executescript("create table t(k primary key, v) without rowid; begin")

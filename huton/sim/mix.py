@@ -58,7 +58,7 @@ ROTATIONS: Final = (
     }),
     *_short_runs("wire", {"reconnects": 12, "remote-clients": 4, "full-disks": 3, "moments": 3, "failover": 1}),
     # The production node, with its threads and files: 4,000 events per run.
-    Rotation("core", 4 * SECOND, ("real-node",), 16),
+    Rotation("core", 4 * SECOND, ("real-node",), 17),
     Rotation("core", 4 * SECOND, ("rollback",), 4),
     Rotation("core", 4 * SECOND, ("direct-links",), 4),
     # Long runs under load: 20,000 events per run.

@@ -115,7 +115,7 @@ def test_a_class_can_gain_and_lose_fields() -> None:
         ((None, Opaque), "type is Opaque: expected a dataclass"),
         ((None, User("Ada")), "type is an object of type User"),
         ((None, "User"), "type is 'User'"),
-        ((None, None, int), "key_type is int"),
+        ((None, None, float), "key_type is float"),
         ((None, None, "str"), "key_type is 'str'"),
     ],
 )

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import trio
 from trio.testing import assert_checkpoints
@@ -43,7 +44,7 @@ async def test_bucket_and_node_calls_are_checkpoints(tmp_path: Path, mode: str) 
             revision = await bucket.set("k", value)
             usual = {"key": "k", "keys": ["k"], "value": value, "items": {"k": value}, "ttl": 600, "n_bytes": None}
             for name, method in inspect.getmembers(bucket, inspect.iscoroutinefunction):
-                if name.startswith("_"):
+                if name.startswith("_") or name in ("create_index", "find", "drop_index"):
                     continue
                 parameters = inspect.signature(method).parameters
                 args = [usual[one] for one in parameters if one in usual and (one != "ttl" or name == "expire")]
@@ -52,6 +53,10 @@ async def test_bucket_and_node_calls_are_checkpoints(tmp_path: Path, mode: str) 
                     options["expected_revision"] = await bucket.set("k", value)
                 with assert_checkpoints():
                     await method(*(["k"] if name == "delete" else args), **options)
+        rows, index = node.bucket("rows"), huton.Index(msgspec.defstruct("Row", [("name", str)]), "name")
+        for method in (rows.create_index, rows.find, rows.drop_index):
+            with assert_checkpoints():
+                await method(index)
         for call in (node.wait_ready, node.buckets, node.metrics, node.report, node.behind):
             with assert_checkpoints():
                 await call()

@@ -245,6 +245,7 @@ FEATURES = {
     "`connect`": ["runtime/rpc/test_connect.py"],
     "threads, asyncio and trio": ["api/bridge/test_sync.py", "api/bridge/test_aio.py", "api/test_trio_api.py"],
     "buckets": ["guarantees/bucket_model/", "guarantees/promises/"],
+    "indexes": ["api/indexes/test_model.py", "core/kv/indexes/test_model.py", "guarantees/test_indexes.py"],
     "collections": ["api/collections/test_collections.py"],
     "caches": ["api/memoize/test_memoize.py"],
     "Django": ["contrib/django/test_cache.py"],

@@ -313,7 +313,7 @@ def test_an_export_has_no_formulas_and_imports_exactly(run: Run, delimiter: str)
 def test_a_raw_export_keeps_formulas(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(HttpClient, "get", lambda *_: None)
     monkeypatch.setattr(HttpClient, "may_have_collections", lambda *_: False)
-    monkeypatch.setattr(HttpClient, "scan", lambda *_: [KeyValuePair(b"a", b"=1+1")])
+    monkeypatch.setattr(HttpClient, "scan", lambda *_, **__: [KeyValuePair(b"a", b"=1+1")])
 
     assert CliRunner().invoke(main, ["export"]).stdout.endswith("\na,,,,PTErMQ==\n")
     assert CliRunner().invoke(main, ["export", "--raw"]).stdout.endswith("\na,=1+1,,,\n")

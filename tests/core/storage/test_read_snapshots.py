@@ -119,7 +119,7 @@ def test_only_pinned_replaced_states_are_kept(tmp_path: Path) -> None:
 
 
 def test_closed_pinned_view_raises_value_error(storage: Storage) -> None:
-    """This includes a scan that had already started."""
+    """This includes a scan that had already started, once it has yielded the items that it had copied."""
     pinned = storage.state().pin()
     scan = pinned.scan(b"", None)
     next(scan)
@@ -132,7 +132,7 @@ def test_closed_pinned_view_raises_value_error(storage: Storage) -> None:
         scan_all(pinned)
     if isinstance(storage, LmdbStorage):
         with pytest.raises(ValueError, match="closed"):
-            next(scan)
+            list(scan)
 
 
 def test_pinned_view_is_closed_with_the_storage(disk: Disk, storage: Storage) -> None:

@@ -14,9 +14,7 @@ from huton.core.archive.prefix import survey_prefix
 from huton.core.archive.replay import replay_archive
 from huton.core.kv.timeline import TIMELINE_KEY
 from huton.core.statemachine import FIRST_KEY
-from huton.core.storage.interface import Identity
-from huton.core.storage.memory import MemoryStorage
-from tests.guarantees.restore_on_start.jobs import put, run_job
+from tests.guarantees.restore_on_start.jobs import put
 from tests.guarantees.restore_on_start.model import Setup
 from tests.guarantees.restore_on_start.world import Machine
 from tests.support.memory_store import MemoryStore

@@ -40,6 +40,9 @@ OTHER_METHODS: Final = {
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
 
+BUILT_ON_SCANS: Final = ("clear.prefix", "scan.after")
+"""The parameters that need no command or query of their own. tests/api/test_ranges.py has their model."""
+
 CLIENT_PARAMETERS: Final = ("self", "holding", "min_revision")
 """The parameters that the app client sets by itself."""
 
@@ -61,7 +64,7 @@ def test_model_has_every_method_and_parameter(kind: type) -> None:
         modelled = signature(getattr(BucketModel, method)).parameters
         for parameter in signature(getattr(kind, name)).parameters:
             is_drawn = parameter in modelled and (parameter in ARGUMENTS or f"{method}.{parameter}" in ARGUMENTS)
-            if not is_drawn and parameter not in CLIENT_PARAMETERS:
+            if not (is_drawn or parameter in CLIENT_PARAMETERS or f"{method}.{parameter}" in BUILT_ON_SCANS):
                 missing.append(f"{name}({parameter}=)")
 
     assert missing == []

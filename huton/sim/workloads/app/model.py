@@ -259,8 +259,8 @@ class BucketModel(BucketState):
         ]
         return [entry for entry in self.get_many(keys[:limit]) if entry is not None]
 
-    def count(self) -> int:
-        return len(self.store.buckets[self.name])
+    def count(self, prefix: bytes = b"") -> int:
+        return len(self.scan(prefix) if prefix else self.store.buckets[self.name])
 
     def usage(self) -> BucketUsage:
         return BucketUsage(self.count(), None, None)
@@ -296,8 +296,8 @@ class TransactionModel(BucketModel):
         self._cleared = True
         return super().clear()
 
-    def count(self) -> int:
-        return len(self.store.live(self.name))
+    def count(self, prefix: bytes = b"") -> int:
+        return len(self.scan(prefix))
 
     def commit(self) -> None:
         """Apply the transaction. A key that it has written several times gets one new version."""
