@@ -91,5 +91,5 @@ class _Guard:
         return getattr(self._guard, name)
 
     def check_may_wait(self) -> None:
-        if is_isolated():  # The worker's event loop, which may be the node's, stands still meanwhile.
+        if is_isolated():  # The worker's event loop, which may be the node's, is blocked meanwhile.
             raise WrongThread("the body of an async workflow cannot wait for a trio node: use aenqueue, or a step")

@@ -39,7 +39,7 @@ def restricts_members(config: Config) -> bool:
 
 
 def refuses_members(config: Config) -> bool:
-    """Return whether the node refuses all other nodes, because it cannot tell a member from a stranger or a client."""
+    """Return whether the node refuses all other nodes, because it cannot tell a member from any other process."""
     return has_credential(config) and not config.insecure and not restricts_members(config)
 
 

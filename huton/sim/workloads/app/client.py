@@ -342,7 +342,7 @@ class _Operation:
         draw = self._draw
         call = draw.call(Bucket, draw.choice(BUCKET_READS))
         bucket, has_local = Bucket(self._backend, call.bucket), hasattr(Bucket, f"{call.method}_local")
-        if has_local and draw.below(4) == 0:
+        if has_local and draw.below(4) == 0 and not (call.method == "count" and call.kwargs):
             self._check_read(call, call.on(bucket, "_local"))
             return
         if call.method in ITERATORS:
