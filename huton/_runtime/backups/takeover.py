@@ -125,6 +125,9 @@ def _must_restore(
     if timeline is not None:
         is_outdated |= any(each.name > timeline.name for each in find_pending(survey))
         is_idle = not (timeline.counts_as_write or local.is_restored) and local.last_write <= timeline.floor
+        # The record says nothing about a prefix that was emptied, and in which another cluster has begun.
+        others = [each for name, each in survey.histories.items() if each and name != timeline.name]
+        is_covered &= stored >= 0 or any(e.timeline.line == timeline.line or timeline.cluster in e.seen for e in others)
         has_successor = any(floor > timeline.floor for path, floor in survey.claims.items() if path != fence.claim)
         is_replaceable = is_idle or is_covered or (is_stored and has_successor and not local.is_restored)
         # If objects were deleted, the directory may have the only copy of its data.
