@@ -332,6 +332,37 @@ def test_a_node_whose_objects_are_gone_refuses_writes_until_a_restart_stores_its
         assert await keys_of(await start(deployment)) == "ab"
 
 
+@pytest.mark.parametrize("keys", ["", "x"])
+def test_a_directory_is_not_replaced_by_a_cluster_that_began_after_the_loss_of_its_backups(keys):
+    @Setup().run
+    async def _(deployment):
+        await (machine := await start(deployment, "a")).stop()
+        for path in deployment.world.backups.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        for written in ("", keys):  # The second one has a higher floor than the directory.
+            await (await start(deployment, *written)).kill()
+
+        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
+            await machine.start(**deployment.settings)
+        await machine.start()
+        assert await keys_of(machine) == "a"
+
+
+def test_an_explicit_restore_has_no_conflict_with_a_write_that_it_has(monkeypatch):
+    monkeypatch.setattr("huton.core.archive.commits.SEAL_DELAY_NS", 1000 * 10**9)
+
+    @Setup().run
+    async def _(deployment):
+        original = await start(deployment, "a", "b")
+        await trio.sleep(10)
+        await put(original, "c")
+        restored, _ = await deployment.restore()
+        await run_job(restored, deployment.settings, "d")
+        await original.stop()  # Only now does a name show the revision of its last write.
+
+        assert await keys_of(await start(deployment)) == "abcd"
+
+
 def test_a_scheduled_backup_does_not_displace_the_archive_with_its_locks():
     @Setup(interval=4).run
     async def _(deployment):
