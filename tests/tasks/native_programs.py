@@ -23,7 +23,8 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     wait, wait on   children in a race against ``context.sleep``; the latter then awaits the first one regardless
 
 Two fifths of the programs are *crowded*: they have several branches with much work between their steps.
-Some others begin with *episodes*, which are ``(kind, name, method)``:
+Some others begin with a *heartbeat*, an endless step beside one that fails, until the workflow or a group cancels it.
+Some begin with *episodes*, which are ``(kind, name, method)``:
 
     expired, failed the workflow catches an ``EventTimeout`` or a ``StepFailed``
     late            a write that only the first replay cancels, within its own task
@@ -40,7 +41,8 @@ order in which all its calls have ended. The promises:
 - A run stops if it has reached a native call. Every other run succeeds, except that a strict one may stop. After a
   warning, a run may also fail because it has asked for the result of a step that an earlier replay cancelled.
 - No step runs again after it has returned.
-- A compensation begins after the steps that the other branches of its saga were running at the failure.
+- A compensation begins after the running steps of its saga, once a group, ``context.gather`` or the workflow has
+  cancelled the other branches. No step waits for a task that is alive, or forever for a cancelled heartbeat.
 - The step after an expired block finds the children cancelled that the block was waiting for.
 - A program without late or raced writes gets no warning, and stops only at a native call.
 """
@@ -121,6 +123,7 @@ class Program:
     is_strict: bool
     episodes: list
     tasks: object = None
+    has_heartbeat: bool = False
     has_native_call: bool = False
     ended: list = attrs.Factory(list)
     running: set = attrs.Factory(set)
@@ -143,9 +146,12 @@ class Program:
             + WRITES * (seed % 5 in (2, 3))
         )
         tree = generate(random, 3, leaves, count())
-        return cls(tree, worker, is_strict=seed % 2 == 1, episodes=generate_episodes(random) if seed % 10 > 6 else [])
+        episodes = generate_episodes(random) if seed % 10 > 6 else []
+        return cls(tree, worker, is_strict=seed % 2 == 1, episodes=episodes, has_heartbeat=seed % 10 in (4, 5))
 
     async def run(self, context):
+        if self.has_heartbeat:
+            await self.heartbeat(context, "heartbeat")
         for episode in self.episodes:
             await self.play(context, *episode)
         self.ended = []
@@ -281,12 +287,35 @@ class Program:
                 await self.collect(context, name, branches, tasks)
             except* StepFailed:
                 running |= self.running & names_in(node)
+            if tasks and int(name) % 2:
+                running.clear()  # The other branches go on.
+            elif [each for each in tasks if each.cancel()]:
+                await asyncio.wait(tasks)
             await context.step(f"{name} undo", undo)
             await asyncio.gather(*tasks, return_exceptions=True)
         finally:
             for each in tasks:
                 each.cancel()
         return name
+
+    async def heartbeat(self, context, name):
+        async def beat():
+            with self.run_step(name):
+                await self.sleep(10_000)
+
+        def look():
+            self.faults += [f"overtook the heartbeat {name}"] * (name in self.running)
+
+        fail, tasks = partial(context.step, f"{name} fail", int, "x"), []
+        try:
+            await self.collect(context, name, [fail, partial(context.step, name, beat)], tasks)
+        except* StepFailed:
+            pass
+        if tasks:
+            await context.step(f"{name} beside", int)
+        for each in tasks:
+            each.cancel()
+        await context.step(f"{name} look", look)
 
     async def overdue(self, context, name, seconds):
         tasks, awaited = [], []

@@ -18,6 +18,7 @@ from huton._util.system import isolated_loop
 from huton.tasks import StepFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
 from huton.tasks._replay import Replayer
+from huton.tasks._workflows.branches import GRACE_S
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.simulated import declare, in_memory, race, simulated, work
 
@@ -290,7 +291,7 @@ def test_a_compensation_follows_the_running_steps_of_a_failed_gather(tasks, styl
     run = declare(tasks, style, flow).enqueue()
     work(tasks, style)
 
-    assert (run.result(0), effects) == (None, ["other", "booked", "undone"])
+    assert (run.result(0), effects[0], sorted(effects[1:])) == (None, "booked", ["other", "undone"])
 
 
 @pytest.mark.parametrize("place", ["branch", "around branch", "new task", "caller", "after error in group"])
@@ -334,6 +335,94 @@ def test_a_compensation_follows_a_running_step_wherever_it_is(tasks, place):
     work(tasks, "asyncio")
 
     assert (run.result(0), effects) == (None, ["charged", "refunded"])
+
+
+@async_styles
+@pytest.mark.parametrize("form", ["alive", "finally", "except", "group"])
+@pytest.mark.parametrize("error", [StepFailed, LookupError])
+@in_memory
+def test_a_heartbeat_ends_before_the_step_that_follows_its_cancellation(tasks, style, form, error):
+    effects = []
+
+    async def beat():
+        try:
+            await current_runtime().sleep(10_000)
+        finally:
+            effects.append("stopped")
+
+    async def flow(context):
+        async def fail():
+            await context.step("pause", time.sleep, 1)
+            await context.step("parse", int, "x" if error is StepFailed else "1")
+            raise LookupError
+
+        heartbeat = None if form == "group" else asyncio.create_task(context.step("beat", beat))
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail() if heartbeat else context.step("beat", beat))
+                await (asyncio.sleep(0) if heartbeat else fail())
+        except* error:
+            if form == "except":
+                heartbeat.cancel()
+        finally:
+            if form == "finally":
+                heartbeat.cancel()
+        await context.step("next", effects.append, "next")
+
+    run, began = declare(tasks, style, flow, tries=1).enqueue(), time.time()
+    work(tasks, style)
+
+    assert (run.result(0), effects) == (None, ["next", "stopped"] if form == "alive" else ["stopped", "next"])
+    assert time.time() - began < (GRACE_S + 5 if form != "alive" and error is StepFailed else 5)
+
+
+@async_styles
+@in_memory
+def test_a_heartbeat_that_the_body_cancels_as_it_raises_lets_the_run_fail(tasks, style):
+    async def beat():
+        await current_runtime().sleep(10_000)
+
+    async def flow(context):
+        heartbeat = asyncio.create_task(context.step("beat", beat))
+        try:
+            await context.step("pause", time.sleep, 1)
+            raise LookupError
+        finally:
+            heartbeat.cancel()
+
+    run, began = declare(tasks, style, flow, tries=1).enqueue(), time.time()
+    work(tasks, style)
+
+    assert run.info().status == "failed"
+    assert time.time() - began < 5
+
+
+@pytest.mark.parametrize("library", ["context", "asyncio"])
+@pytest.mark.parametrize("error", [StepFailed, LookupError])
+@in_memory
+def test_only_a_cancelled_branch_holds_up_a_step_and_the_worker_says_so(tasks, library, error, caplog):
+    effects = []
+
+    def charge():
+        time.sleep(GRACE_S + 5)
+        effects.append("charged")
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def fail():
+            await context.step("parse", int, "x" if error is StepFailed else "1")
+            raise LookupError
+
+        with suppress(error):
+            await (context if library == "context" else asyncio).gather(context.step("charge", charge), fail())
+        await context.step("next", effects.append, "next")
+        await context.sleep("replay", 20)
+
+    flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert effects == (["charged", "next"] if library == "context" else ["next", "charged"])
+    assert ("held up by a step of a cancelled branch" in caplog.text) == (library == "context")
 
 
 @pytest.mark.parametrize("kind", ["gather", "future", "task"])
@@ -399,7 +488,8 @@ def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted
 
     async def flow(context):
         export = asyncio.create_task(context.step("export", time.sleep, 100))
-        await asyncio.gather(context.step("quote", int, "x"), return_exceptions=True)
+        with suppress(StepFailed):
+            await context.gather(context.step("quote", int, "x"), export)
         bid = (context.transact if cause.endswith("transact") else context.step)("bid", lambda *_: effects.append(1))
         try:
             with context.timeout("limit", 5 if cause.startswith("deadline") else 200):
@@ -407,7 +497,7 @@ def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted
             paths.add("in time")
         except TimeoutError:
             paths.add("late")
-        await context.gather(export, context.step("withdraw", int))
+        await context.step("withdraw", int)
         await context.sleep("replay", 0)
 
     run = declare(tasks, style, flow, tries=1).enqueue()

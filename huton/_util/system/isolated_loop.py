@@ -12,11 +12,11 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
-from itertools import count, pairwise
+from itertools import count
 from queue import SimpleQueue
 from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
 
@@ -50,12 +50,13 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
     - "foreign await": a task awaits something that is no part of asyncio.
     - "polling": see ``CALLBACKS_MAX``.
     - "as_completed": that function has got coroutines, which it starts in the order of their addresses.
-    - "unnumbered": ``asyncio.wait`` or the like has got a future that is neither a task nor from ``create_future``.
+    - "unnumbered": a callback signals the end of a future that is neither a task nor from ``create_future``.
 
     Attributes:
         interruption: unwinds a task without looking like a cancellation.
         unordered: the names of the coroutines whose order does not matter.
         ending: what ``end`` raises in the tasks, once it has been called.
+        errors: grows whenever a task fails, or is cancelled by code that handles an error.
     """
 
     interruption: ClassVar[type[BaseException]]
@@ -63,8 +64,9 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
 
     def __init__(self) -> None:
         self.ending: type[BaseException] | None = None
-        self._tasks: Final[dict[Branch, None]] = {}
-        self._next_task_number = 0
+        self.errors = 0
+        self._tasks: Final[dict[_Task, None]] = {}
+        self._task_numbers: Final = count()
         self._future_numbers: Final = count()
         self._watchers: Final[dict[int, object]] = {}  # By id, the callbacks that have got a future without a number.
         self._watches_unnumbered = False  # Whether one of those is running.
@@ -132,9 +134,9 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         return not self._ready and (task := asyncio.current_task()) is not None and not task.cancelling()
 
     @property
-    def branch(self) -> Branch:
-        """The calling task. The main one stands for a task that does not come from ``create_task``."""
-        return _current_branch() or next(iter(self._tasks))
+    def is_cleaning_up(self) -> bool:
+        """Whether the calling task has been cancelled."""
+        return (task := asyncio.current_task(self)) is not None and task.cancelling() > 0
 
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks stand still, so its duration changes no order."""
@@ -216,9 +218,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         if not asyncio.iscoroutine(coro):
             raise TypeError(f"a coroutine was expected, got {coro!r}")
-        number, self._next_task_number = self._next_task_number, self._next_task_number + 1
-        task = Branch(number, _Guarded(self, coro), parent=_current_branch(), loop=self, **options)
-        self._tasks[task] = None
+        self._tasks[task := _Task(next(self._task_numbers), _Guarded(self, coro), loop=self, **options)] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
@@ -268,55 +268,13 @@ class _Future(_Numbered, asyncio.Future[Any]):
         super().set_result(result)
 
 
-class Branch(_Numbered, asyncio.Task[Any]):
-    """A task of the loop, which *parent* has started.
-
-    Attributes:
-        lineage: its ancestors, the oldest first, and itself.
-    """
-
-    def __init__(self, number: int, coroutine: Any, *, parent: Branch | None, **options: Any) -> None:
-        self.lineage: Final[tuple[Branch, ...]] = (*parent.lineage, self) if parent else (self,)
-        # For each task that has abandoned its work, the number of the first task that is no part of that work.
-        self._abandoned: Final[dict[Branch, int]] = dict(parent._abandoned) if parent else {}
-        self._was_asked = False
-        super().__init__(number, coroutine, **options)
-
-    def undoes(self, work: Mapping[T, Branch]) -> list[T]:
-        """Return the *work* that this task may be undoing. Each item maps to the task that has begun it.
-
-        If a task fails, its parent and their ancestors may undo the work of all tasks that the parent had started. If a
-        task cancels another after an error, that holds only for the cancelled one. A cancelled task may also undo the
-        work that the cancellation has left behind. The tasks that they start from then on do the same.
-        """
-
-        def is_abandoned(task: Branch) -> bool:
-            if task in self._abandoned and task.cancelling():
-                return True
-            return any(self._abandoned.get(each, 0) > child._number for each, child in pairwise(task.lineage))
-
-        return [item for item, task in work.items() if is_abandoned(task)] if self._abandoned else []
-
-    def note_cancellation(self) -> None:
-        """Note that a cancellation has left work of this task behind."""
-        for each in self.lineage:
-            if each.cancelling():
-                each._abandon(self)
-
-    def _note_error(self) -> None:
-        for each in self.lineage:
-            each._abandon(self)
-
-    def _abandon(self, task: Branch) -> None:
-        self._abandoned[task] = cast("IsolatedLoop", super().get_loop())._next_task_number
+class _Task(_Numbered, asyncio.Task[Any]):
+    _was_asked = False
 
     def cancel(self, msg: Any = None) -> bool:
-        is_cancelled = super().cancel(msg)
-        if is_cancelled and (error := sys.exception()) is not None and (caller := _current_branch()) is not None:
-            # As a task group does if its own block fails or is cancelled.
-            for each in caller.lineage if isinstance(error, Exception) else (caller,):
-                each._abandon(self)
-        return is_cancelled
+        if isinstance(sys.exception(), Exception):  # As in a task group whose own block has failed.
+            cast("IsolatedLoop", super().get_loop()).errors += 1
+        return super().cancel(msg)
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
         self._was_asked = True
@@ -333,20 +291,27 @@ class Branch(_Numbered, asyncio.Task[Any]):
         super().add_done_callback(callback, context=copy_context() if context is None else context)
 
 
-def as_task(awaitable: Awaitable[T]) -> asyncio.Task[T]:
+async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
+    """Like ``asyncio.gather``, but before it raises an error, it cancels the other tasks and waits for their end."""
+    if not (tasks := [_as_task(each) for each in awaitables]):
+        return []
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+    finally:
+        if [each for each in tasks if each.cancel()]:
+            await asyncio.gather(*tasks, return_exceptions=True)
+    return [each.result() for each in tasks if each in done]
+
+
+def _as_task(awaitable: Awaitable[T]) -> asyncio.Task[T]:
     """Return a task of the running loop for *awaitable*. Unlike other futures, it has a fixed place in a set."""
 
     async def relay() -> T:
         return await awaitable
 
-    if isinstance(awaitable, Branch):
+    if isinstance(awaitable, _Task):
         return awaitable
     return asyncio.create_task(awaitable if asyncio.iscoroutine(awaitable) else relay())
-
-
-def _current_branch() -> Branch | None:
-    task = asyncio.current_task() if is_isolated() else None
-    return task if isinstance(task, Branch) else None
 
 
 class _Guarded:
@@ -386,7 +351,7 @@ class _Guarded:
             raise
         except BaseException as error:
             loop.on_error(error)
-            if isinstance(error, Exception) and (task := _current_branch()) is not None and task.lineage[1:]:
-                task.lineage[-2]._note_error()
+            if isinstance(error, Exception):
+                loop.errors += 1
             raise
         return awaited

@@ -40,12 +40,12 @@ class Running:
 
     def __init__(self) -> None:
         self.future: Final[Future[Any]] = Future()
-        self._is_cancelled = False
+        self.is_cancelled = False
         self._cancel: Callable[[], object] | None = None
 
     def cancel(self) -> None:
         """Cancel the function, from any thread."""
-        self._is_cancelled = True
+        self.is_cancelled = True
         if not self.future.cancel() and self._cancel is not None:
             self._cancel()
 
@@ -56,7 +56,7 @@ class Running:
         runtime = current_runtime()
         with runtime.cancel_scope() as cancel:
             self._cancel = partial(runtime.portal(), cancel)
-            if self._is_cancelled:
+            if self.is_cancelled:
                 cancel()
             try:
                 self.future.set_result(await _metered(function()))

@@ -32,8 +32,8 @@ MISUSES: Final = {
     "polling": "polls with asyncio.sleep(0): await the task itself, or use asyncio.wait",
     "as_completed": "passes coroutines to asyncio.as_completed, which starts them in an arbitrary order: "
     "wrap each in asyncio.create_task",
-    "unnumbered": "passes a future of asyncio.gather or asyncio.Future to asyncio.wait or as_completed, which order "
-    "those arbitrarily: use asyncio.create_task(context.gather(...)) or loop.create_future()",
+    "unnumbered": "passes a future of asyncio.gather or asyncio.Future to asyncio.wait, as_completed, shield or a "
+    "callback, but it has no fixed order: use asyncio.create_task(context.gather(...)) or loop.create_future()",
     "deadlock": "awaits a future, lock or queue that none of its branches will release: move that wait into a step",
 }
 

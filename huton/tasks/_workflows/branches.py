@@ -16,7 +16,6 @@ import inspect
 import itertools
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from math import inf
@@ -25,7 +24,6 @@ from typing import Any, Final, TypeVar, cast
 import attrs
 
 from huton._runtime.runs.store import Waits
-from huton._util.system.isolated_loop import Branch
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.loops import Running
 from huton.tasks._calls.replay_log import ReplayLog
@@ -40,6 +38,9 @@ T = TypeVar("T")
 
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
+
+GRACE_S: Final = 10.0
+"""How long a step waits for one of a cancelled task before it interrupts that. A heartbeat would never end."""
 
 # Any, throughout this module: the results of workflows, and the events of asyncio or trio.
 
@@ -91,9 +92,10 @@ class Branches:
         self._look: Final = look
         self._report: Final = report
         self._changed = self.runtime.event()
-        self._steps: Final[dict[Future[Any], Branch]] = {}  # Those that are starting, running or ended.
+        self._steps: Final[dict[Running, Callable[[], bool]]] = {}  # Starting, running or ended, with ``can_stop``.
+        self._orphans: Final[dict[Running, int]] = {}  # Those of cancelled tasks, with the count of earlier errors.
         self._starting: Final[list[tuple[Context, Callable[[], Coroutine[Any, Any, None]]]]] = []
-        self._ended: Final[dict[Future[Any], asyncio.Future[None]]] = {}  # The body has yet to learn of these.
+        self._ended: Final[dict[Running, asyncio.Future[None]]] = {}  # The body has yet to learn of these.
         self._saving: Final[list[Order]] = []
         self._replay_log_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[_Caller, None]] = {}
@@ -176,29 +178,34 @@ class Branches:
 
     # ------------------------------------------------------------------ calls of the branches
 
-    async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[bool], bool]) -> T:
-        """Run *operation* in the worker's loop. If the caller is cancelled, it continues unless *may_cancel*.
+    async def step(self, operation: Callable[[], Awaitable[T]], can_stop: Callable[[bool], bool]) -> T:
+        """Run *operation* in the worker's loop, after the running steps of cancelled tasks, if it may undo those.
 
-        It begins after the running steps that it may undo. *may_cancel* is told whether it still waits for those.
+        That takes an error or a cleanup. *can_stop* says if it can be interrupted, and is told if it is still waiting.
         """
-        running, done, branch = Running(), asyncio.Future[None](loop=self.loop), self.loop.branch
-        earlier = branch.undoes(self._steps)
+        attempt, loop, running, done = self._attempt, self.loop, Running(), asyncio.Future[None](loop=self.loop)
+        errors, settled = loop.errors + len(attempt.raised), loop.errors + attempt.handled
+        earlier = [each for each, before in self._orphans.items() if errors > before or loop.is_cleaning_up]
 
         async def run() -> None:
-            while unfinished := [each for each in earlier if not each.done()]:
-                await self.runtime.event_of(unfinished[-1]).wait()
+            while not running.future.done() and (left := [each for each in earlier if not each.future.done()]):
+                await self.runtime.wait(event := self.runtime.event_of(left[-1].future, running.future), GRACE_S)
+                if not event.is_set():
+                    attempt.logger.warning("%s: the next step is held up by a step of a cancelled branch", attempt)
+                    self._interrupt(*left)
             await running.run(operation)
-            self._ended[running.future] = done
+            self._ended[running] = done
             self._changed.set()
 
         self._starting.append((copy_context(), run))
-        self._steps[running.future] = branch
+        self._steps[running] = lambda: can_stop(not all(each.future.done() for each in earlier))
         try:
             await done
         except asyncio.CancelledError:
-            branch.note_cancellation()
-            if not self._attempt.is_over and may_cancel(not all(each.done() for each in earlier)):
-                running.cancel()
+            self._orphans[running] = settled
+            # After a new error, the try may fail, and the next one would only repeat the step.
+            if loop.ending is None and not attempt.waits and attempt.handled == len(attempt.raised):
+                self._interrupt(running)
             raise
         return cast("T", running.future.result())
 
@@ -290,6 +297,10 @@ class Branches:
                 self._blocks.check_wait(None)
         attempt.waits.update(waits)
         attempt.is_over = True
+
+    def _interrupt(self, *steps: Running) -> None:
+        for step in [each for each in steps if not (each.is_cancelled or each.future.done()) and self._steps[each]()]:
+            step.cancel()
 
     def _queue(self, caller: _Caller, order: Order) -> None:
         caller.waits = {}

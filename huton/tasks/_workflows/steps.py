@@ -215,7 +215,7 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        may_cancel: Callable[[bool], bool] = lambda _: False,
+        can_stop: Callable[[bool], bool] = lambda _: False,
         *,
         check: Callable[[], Awaitable[None]] | None = None,
     ) -> Step:
@@ -234,7 +234,7 @@ class BaseContext:
                 with stepping(exempt):
                     await self._admit(runtime, kind, name, bound := tuple(it for it in blocks if it not in exempt))
                 with stepping(blocks), suppress(DeadlinePassed):
-                    return await self._perform(runtime, kind, name, operation, may_cancel, blocks=bound)
+                    return await self._perform(runtime, kind, name, operation, can_stop, blocks=bound)
                 if branches is not None:
                     self._replay_log.put(f"last_try/{name}", list(branches.next_order()))
                     await self._await_last_try(branches, name, blocks)
@@ -306,7 +306,7 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        may_cancel: Callable[[bool], bool],
+        can_stop: Callable[[bool], bool],
         *,
         blocks: tuple[Block, ...],
     ) -> Step:
@@ -358,7 +358,7 @@ class BaseContext:
             finally:
                 self._operations.pop()
 
-        step, error = await (run() if branches is None else branches.step(run, may_cancel))
+        step, error = await (run() if branches is None else branches.step(run, can_stop))
         if branches is not None:
             await branches.turn(order_of(step, self._history.revision))
             self._replay_log.latest = step
@@ -516,14 +516,11 @@ class BaseContext:
                     attempt.finish_in_thread(lambda: complete(save(BLOCKING, returned[0])))
                 raise
 
-        def is_intended() -> bool:
-            """A task group cancels a step after a sibling's failure, but the next try would only repeat it."""
-            return attempt.handled == len(attempt.raised)
-
         try:
-            step = await self._once(runtime, "step", name, operation, lambda it: (it or is_awaiting) and is_intended())
+            step = await self._once(runtime, "step", name, operation, lambda is_waiting: is_waiting or is_awaiting)
         except (asyncio.CancelledError, trio.Cancelled):
-            if is_intended() and not attempt.is_over and self._history.outcome("step", name) is None:
+            is_intended = attempt.handled == len(attempt.raised)  # Otherwise ``Branches.step`` lets it continue.
+            if is_intended and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
             raise
         if step.error == list(STEP_CANCELLED):
