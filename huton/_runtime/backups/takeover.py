@@ -17,12 +17,12 @@ from msgspec.structs import replace
 
 from huton._lmdb.directory import PREVIOUS_DIRECTORY
 from huton._runtime.backups.fence import FENCED_REMEDY, Fence
-from huton._runtime.backups.outdated import compare, describe_outdated, has_source_continued, read_stopped
+from huton._runtime.backups.outdated import compare, describe_outdated, read_stopped
 from huton._runtime.backups.restore_source import continue_latest, plan_start
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.recovery.rejoin import set_data_aside
 from huton._runtime.node.recovery.startup import verify_state
-from huton._runtime.node.restore import InitialState, Origin, read_origin, restore_error, save_origin
+from huton._runtime.node.restore import InitialState, read_origin, restore_error, save_origin
 from huton._util.system.loggers import get_logger
 from huton.config import Config
 from huton.core.archive.commits import find_pending, fork_point, list_claims
@@ -80,17 +80,17 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
         )
     origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
     with reporting_errors(fence):
-        survey, standing = await compare(fence.store, local)
+        survey, standing = await compare(fence.store, local, origin)
         is_latest = record is not None and record.claim == max(survey.claims, default="") and not standing.is_outdated
         if record is not None and is_latest and record.site == fence.describe_site():
             fence.continue_claim(record, survey.claims[record.claim])
             return storage
-        decide = partial(_must_restore, config, fence, local, origin=origin, is_covered=record is not None)
+        decide = partial(_must_restore, config, fence, local, is_covered=record is not None)
         # Only a comparison after the claim is final. The first one keeps a hopeless start from fencing anybody.
         if not decide(survey, standing):
             is_new = origin is not None and local.is_restored and local.history is None
             await fence.make_claim(survey, origin.first_revision if origin and is_new else local.highest)
-            survey, standing = await compare(fence.store, local)
+            survey, standing = await compare(fence.store, local, origin)
             if not decide(survey, standing):
                 fence.must_write = True
                 return storage
@@ -106,14 +106,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
 
 
 def _must_restore(
-    config: Config,
-    fence: Fence,
-    local: LocalData,
-    survey: Survey,
-    standing: Standing,
-    *,
-    origin: Origin | None,
-    is_covered: bool,
+    config: Config, fence: Fence, local: LocalData, survey: Survey, standing: Standing, *, is_covered: bool
 ) -> bool:
     """Return whether to replace the directory. Raise ``ConfigError`` if it may not continue either."""
     url, found, timeline = fence.store.url, choices(survey), local.history.timeline if local.history else None
@@ -149,8 +142,7 @@ def _must_restore(
             f"restore: {url} is not restored, because a program without restore on start has written to "
             f"{config.data_dir} first: give all programs the same settings. {REMEDY}"
         )
-    has_conflict = timeline is not None and bool(conflicts(survey, timeline))
-    if has_conflict or (local.is_restored and origin is not None and has_source_continued(survey, local, origin)):
+    if standing.has_source_continued or (timeline is not None and conflicts(survey, timeline)):
         raise ConfigError(
             f"restore: another cluster has stored writes in {url} that {config.data_dir} lacks, so a later start "
             f"could not choose. {REMEDY}"

@@ -109,7 +109,7 @@ def merge_group(contents: Mapping[Archived, BinaryIO | None]) -> Iterator[Merge]
     for segment, content in contents.items():
         if content is None:
             continue
-        if (decoded := _decode(segment, content)) is None:
+        if (decoded := decode_segment(segment, content)) is None:
             return
         header, entries = decoded
         if merge is not None and header.first <= merge.header.last + 1:
@@ -127,7 +127,7 @@ def merge_group(contents: Mapping[Archived, BinaryIO | None]) -> Iterator[Merge]
         yield merge
 
 
-def _decode(segment: Archived, file: BinaryIO) -> tuple[SegmentHeader, list[Entry]] | None:
+def decode_segment(segment: Archived, file: BinaryIO) -> tuple[SegmentHeader, list[Entry]] | None:
     with suppress(CorruptRecord, FormatTooNew):
         header, entries = read_header(file, SegmentHeader), read_entries(file)
         if (header.first, header.last, len(entries)) == (segment.first, segment.last, segment.last - segment.first + 1):

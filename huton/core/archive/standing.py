@@ -48,11 +48,13 @@ class Standing:
         is_outdated: whether the backups have continued without the directory.
         is_copy: whether a copy of the directory has continued them, under the same cluster id.
         is_backed_up: whether the backups provably have all writes of the outdated directory.
+        has_source_continued: whether it is an explicit restore of the latest state, whose cluster has written since.
     """
 
     is_outdated: bool = False
     is_copy: bool = False
     is_backed_up: bool = False
+    has_source_continued: bool = False
 
 
 async def find_standing(survey: Survey, local: LocalData) -> Standing:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import nullcontext
 
 import pytest
 import trio
@@ -361,6 +362,22 @@ def test_an_explicit_restore_has_no_conflict_with_a_write_that_it_has(monkeypatc
         await original.stop()  # Only now does a name show the revision of its last write.
 
         assert await keys_of(await start(deployment)) == "abcd"
+
+
+@pytest.mark.parametrize("keys", ["", "c"])
+def test_an_explicit_restore_notices_the_last_write_of_a_source_that_was_killed(keys):
+    @Setup().run
+    async def _(deployment):
+        original = await start(deployment, "a", "b")
+        await trio.sleep(10)
+        restored, _ = await deployment.restore()
+        await put(original, *keys)
+        await original.kill()
+
+        for restore in (deployment.world.target, None):
+            with pytest.raises(huton.ConfigError, match="lacks") if keys else nullcontext():
+                await run_job(restored, deployment.settings | {"restore": restore})
+        assert await keys_of(await start(deployment)) == "ab" + keys
 
 
 def test_a_scheduled_backup_does_not_displace_the_archive_with_its_locks():
