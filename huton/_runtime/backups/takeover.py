@@ -86,7 +86,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
             fence.continue_claim(record, survey.claims[record.claim])
             return storage
         decide = partial(_must_restore, config, fence, local, is_covered=record is not None)
-        # Only a comparison after the claim is final. The first one keeps a hopeless start from fencing anybody.
+        # Only a comparison after the claim is final. The first one stops a hopeless start before it fences.
         if not decide(survey, standing):
             is_new = origin is not None and local.is_restored and local.history is None
             await fence.make_claim(survey, origin.first_revision if origin and is_new else local.highest)
@@ -162,7 +162,7 @@ async def restore_directory(config: Config, env: Env, storage: Storage, fence: F
         with reporting_errors(fence):
             survey = await survey_prefix(fence.store)
             if not fence.claim:
-                plan_start(survey)  # A start that fails anyway must fence nobody.
+                plan_start(survey)  # A start that fails anyway must not fence.
                 survey = await fence.make_claim(survey)
             state, origin = await continue_latest(config, env, fence.store, survey, fence.floor)
         await env.offload.run_sync(

@@ -139,7 +139,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         return (task := asyncio.current_task(self)) is not None and task.cancelling() > 0
 
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """Run *operation* in the host's loop. All tasks stand still, so its duration changes no order."""
+        """Run *operation* in the host's loop. All tasks are paused, so its duration changes no order."""
         if self.ending is None:
             self._to_host.put(operation)
             if (outcome := self._to_loop.get()) is not None:

@@ -209,14 +209,14 @@ def agent(
         observe_restores(show_file_progress)
         run_agent(config, server_addresses)
     except ConfigError as error:
-        may_pass = isinstance(error, AddressUnavailable | BackupUnavailable | Fenced)
+        may_pass = isinstance(error, AddressUnavailable | BackupUnavailable)
         exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, with_options(str(error)))
     except MemberRemoved as error:
         exit_with_error(EXIT_REMOVED, with_options(str(error)))
     except CorruptRecord as error:
         advice = "See docs/operate/backup.md to recover from a corrupt data directory"
         exit_with_error(EXIT_FAILED, f"{with_options(str(error))}. {advice}")
-    except (StorageError, RemoteError) as error:
+    except (StorageError, RemoteError, Fenced) as error:
         exit_with_error(EXIT_FAILED, with_options(str(error)))
     except OSError as error:
         reason = with_options(str(error.strerror))

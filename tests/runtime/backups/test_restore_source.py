@@ -255,6 +255,25 @@ def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_adopted_the_mode", [False, True])
+def test_no_backup_replaces_a_damaged_archive_whose_last_segment_has_later_writes(has_adopted_the_mode):
+    @Setup(interval=4).run
+    async def _(deployment):
+        machine = Machine(deployment.world)
+        await run_job(machine, deployment.settings | ({"restore": None} if has_adopted_the_mode else {}), "a")
+        await machine.start(**deployment.settings)
+        await put(machine, "b")
+        await trio.sleep(10)
+        await put(machine, "c")
+        await machine.kill()
+        for path in deployment.world.backups.rglob("*.base"):
+            path.write_bytes(path.read_bytes()[:-1])
+
+        with pytest.raises(ConfigError):
+            await deployment.start_another()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "bases"), [(0.9, 0), (2, 1)])
 def test_a_start_keeps_the_hold_and_its_first_write_waits_for_a_base_only_after_a_long_replay(
     share, bases, monkeypatch
