@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
@@ -87,8 +86,10 @@ class TransactionLoop:
             finally:
                 self._timeout = None
         finally:
-            with suppress(RuntimeError):  # This thread has not got the lock.
+            try:  # noqa: SIM105  # a signal handler could raise in ``suppress``, before the release
                 self._lock.release()
+            except RuntimeError:  # This thread has not got the lock.
+                pass
 
     def check_usable(self) -> None:
         """Raise ``WrongProcess`` in a forked child, and ``Closed`` if the node is closed."""

@@ -1,10 +1,11 @@
 """The calls of a transaction run in their caller, and are still atomic under threads, interrupts and timeouts."""
 
 import asyncio
+import gc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 
 import pytest
@@ -152,6 +153,34 @@ def test_interrupted_call_commits_all_of_its_writes_or_none(nodes, join, name):
             break
 
     assert outcomes == {(False, False, False), (False, False, True), (True, True, True)}
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_interrupted_call_with_a_timeout_blocks_no_other_thread(nodes, name):
+    """A signal handler can run at the start of any Python function, also one of the standard library."""
+
+    def interrupt_a_call(frame, event, argument):
+        if event == "call" and next(remaining_calls) == 0:
+            raise Interrupt
+
+    node = nodes["embedded"]
+    with ThreadPoolExecutor(1) as pool, closing(node.transaction().__enter__()) as transaction:
+        bucket, previous = node.bucket(name).within(transaction), sys.getprofile()
+        for number in count():
+            remaining_calls = count(number, -1)
+            gc.disable()  # A collection would run the finalizers of other tests.
+            try:
+                with suppress(Interrupt):
+                    sys.setprofile(interrupt_a_call)
+                    bucket.set("k", b"", timeout=DEADLINE_S)
+                    sys.setprofile(previous)
+                    break
+            finally:
+                sys.setprofile(previous)
+                gc.enable()
+            pool.submit(bucket.set, "other", b"", timeout=DEADLINE_S).result()
+
+    assert number
 
 
 @pytest.fixture
