@@ -38,6 +38,7 @@ from huton._runtime.shared.directory import inspection_socket_location
 from huton._server.http.auth import AccessPolicy
 from huton._server.http.server import serve_stream
 from huton._server.process_tuning import exit_at_once, tune_interpreter
+from huton._util.exception_groups import leaves
 from huton._util.settings_table import SETTINGS
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import for_trio
@@ -78,10 +79,10 @@ def main() -> None:
         trio.run(_run, path, loan)
     except DirectoryLocked:
         pass  # A program was faster, and the command will use its node.
-    except (HutonError, OSError) as error:
-        _report(str(error))
     except Exception as error:
-        _report(f"the temporary node for {path} failed with {error!r}")
+        cause = leaves(error)[0]  # The error of a request comes in a group.
+        is_expected = isinstance(cause, HutonError | OSError)
+        _report(str(cause) if is_expected else f"the temporary node for {path} failed with {error!r}")
     exit_at_once()
 
 

@@ -90,7 +90,8 @@ def test_startup_error_is_reported(path: Path) -> None:
     assert (result.exit_code, "upgrade huton" in result.stderr) == (3, True)
 
 
-def test_damage_that_stops_the_node_after_its_start_is_reported(path: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("command", ["verify", "get key-2000", "set key-2000 new"])
+def test_damage_that_stops_the_node_after_its_start_is_reported(path: Path, tmp_path: Path, command: str) -> None:
     """The start does not check a large state."""
     with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
         db.bucket("0").set_many({f"key-{number}": b"%01000d" % number for number in range(3000)})
@@ -99,10 +100,11 @@ def test_damage_that_stops_the_node_after_its_start_is_reported(path: Path, tmp_
     (file,) = tmp_path.glob("restored/state.*/data.mdb")
     file.write_bytes(file.read_bytes().replace(b"key-2000", b"key-200!"))
 
-    result = run(tmp_path / "restored", "verify")
+    result = run(tmp_path / "restored", *command.split())
 
     assert result.exit_code
     assert "key-200!" in result.stderr
+    assert "Exception" not in result.stderr
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -116,7 +116,7 @@ class _TemporaryNode:
             return True
 
     def read_failure(self) -> str:
-        """Wait for this command's node, which has dropped a connection, and return the error that ended it, if any."""
+        """Wait for this command's node, which has failed a request, and return the error that ended it, if any."""
         with self._lock:
             process = self._process
             if process is None or process.stdout is None or not _wait_for_exit(process):
@@ -168,7 +168,8 @@ class DirectoryClient(LocalNodeClient):
             try:
                 return super()._request_once(method, target, body)
             except (Unreachable, OutcomeUnknown) as error:
-                if not isinstance(error.__cause__, ConnectionError | IncompleteRead):
+                is_reply = isinstance(error, OutcomeUnknown) and error.__cause__ is None  # The node may be stopping.
+                if not (is_reply or isinstance(error.__cause__, ConnectionError | IncompleteRead)):
                     raise
                 if failure := self._temporary.read_failure():
                     raise type(error)(f"the node for {self.path} has stopped: {failure}") from None
