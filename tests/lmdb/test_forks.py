@@ -76,12 +76,12 @@ def test_closed_directory_is_garbage_collected(tmp_path: Path, storage: LmdbStor
 @every_fork
 def test_child_does_not_end_its_parents_read_transactions(storage: LmdbStorage, fork: Callable[[], int]) -> None:
     """If it did, or if it closed the map, LMDB would overwrite pages that the parent is reading."""
-    pinned, scan = storage.state().pin(), storage.state().scan(b"", None)
-    assert next(scan) == (b"000", b"old")
+    pinned, scans = storage.state().pin(), [storage.state().scan(b"", None)]
+    assert next(scans[0]) == (b"000", b"old")
 
     def unwind() -> None:
         pinned.close()
-        scan.close()  # type: ignore[attr-defined]  # a generator
+        scans.clear()  # That closes the scan's generators.
         storage.close()
 
     with forked_child(unwind, fork):
@@ -89,7 +89,7 @@ def test_child_does_not_end_its_parents_read_transactions(storage: LmdbStorage, 
             storage.checkpoint([(b"%03d" % key, b"new %d" % number) for key in range(200)], snapshot_at(0))
 
         assert [value for _, value in pinned.scan(b"", None)] == [b"old"] * 200
-        assert [value for _, value in scan] == [b"old"] * 199
+        assert [value for _, value in scans[0]] == [b"old"] * 199
     pinned.close()
 
 

@@ -122,8 +122,8 @@ class Program:
     def _observe_answers(self, reader: type, method: str) -> None:
         read = getattr(reader, method)
 
-        def observed(*arguments: object) -> object:
-            value = read(*arguments)
+        def observed(*arguments: object, **options: object) -> object:
+            value = read(*arguments, **options)
             self._thread.is_direct = value is not DECLINED
             return value
 

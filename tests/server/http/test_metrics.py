@@ -121,7 +121,7 @@ async def test_latency_histograms_count_each_operation(tmp_path: Path) -> None:
             await servers.node.bucket("b").set(b"k", b"v")
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(anext, servers.node.bucket("b").keys())
+                nursery.start_soon(servers.node.bucket("b").scan)
         found = await read(servers)
         for name, least in (("commit", 5), ("read", 3), ("sync", 5), ("apply", 5)):
             family = f"huton_{name}_seconds"
