@@ -23,17 +23,17 @@ def check_is_restored(config: Config, cluster_id: str, storage: Storage | None =
         storage: the directory's storage, unless another process has it open.
     """
     origin = read_origin(config.data_dir)
-    with suppress(CorruptRecord):  # The node reports that when it starts.
-        if origin is not None and storage is not None and storage.cluster_info is not None:
-            revisions = Revisions()
+    if origin is not None and storage is not None and storage.cluster_info is not None:
+        revisions = Revisions()
+        with suppress(CorruptRecord):  # The node reports that when it starts.
             revisions.restore(storage.state(), 0, storage.cluster_info.configuration.version)
             if revisions.is_counted and revisions.last < origin.first_revision:
                 origin = None  # That restore was interrupted, and the directory then began empty.
-        if not _is_source(config, origin, cluster_id, storage):
-            raise ConfigError(
-                f"restore: {config.restore} is not restored, because {config.data_dir} already has other data. "
-                "Restore into a new data directory, or remove the restore option to keep this one's data"
-            )
+    if not _is_source(config, origin, cluster_id, storage):
+        raise ConfigError(
+            f"restore: {config.restore} is not restored, because {config.data_dir} already has other data. "
+            "Restore into a new data directory, or remove the restore option to keep this one's data"
+        )
 
 
 def _is_source(config: Config, origin: Origin | None, cluster_id: str, storage: Storage | None) -> bool:
@@ -46,7 +46,9 @@ def _is_source(config: Config, origin: Origin | None, cluster_id: str, storage: 
         header = read_header(source)
         if header.cluster_id.hex() == cluster_id and origin.source == name_source(config):
             # The cluster's own backup has replaced the file. A member that lags gets the rest from its leader.
-            applied = None if storage is None else replay_sole_member(storage)
+            applied = None
+            with suppress(CorruptRecord):  # The node reports that when it starts.
+                applied = None if storage is None else replay_sole_member(storage)
             return applied is None or header.revision <= applied.revisions.last
         return (header.cluster_id.hex()[:8], header.revision) == (origin.cluster, origin.revision)
     location = parse_object_url(source) if isinstance(source, str) else Path(name_source(config))

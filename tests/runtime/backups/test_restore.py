@@ -7,6 +7,7 @@ import os
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -15,6 +16,7 @@ import trio
 import huton._lmdb.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
+from huton.errors import CorruptRecord
 from tests.runtime.node.clocks import HOUR, Machine
 from tests.runtime.node.cluster import free_address, local_cluster, local_contents, single_node_config, write
 from tests.support import command
@@ -188,6 +190,25 @@ async def test_a_directory_refuses_each_backup_but_the_one_that_it_began_with(tm
     await start("new", first)
     with pytest.raises(ConfigError, match="is not restored"):
         await start("new", second.rename(first))
+
+
+@pytest.mark.slow
+async def test_a_damaged_revision_counter_does_not_excuse_another_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_node(single_node_config(tmp_path / "old")) as node:
+        await write(node, 1)
+        first = await back_up(node, tmp_path / "first")
+        await write(node, 2)
+        second = await back_up(node, tmp_path / "second")
+    async with open_node(restore_config(tmp_path / "new", first)) as node:
+        await node.wait_ready()
+    damaged = Mock(**{"restore.side_effect": CorruptRecord("the revision counter is missing")})
+    monkeypatch.setattr("huton._runtime.node.ignored_restore.Revisions", lambda: damaged)
+
+    with pytest.raises(ConfigError, match="is not restored"):
+        async with open_node(restore_config(tmp_path / "new", second)):
+            pass
 
 
 @pytest.mark.slow
