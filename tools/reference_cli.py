@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
@@ -23,19 +24,52 @@ HEAD: Final = """
 This page lists every `huton` command. `huton COMMAND --help` prints the same information.
 """
 
+SHARED: Final = """
+## Shared options
+
+Most commands take these options. All but `--json` are *connection options*, which say how to reach the data.
+"""
+
+JSON_ROW: Final = "| `--json` |"
+
 
 def cli_page() -> str:
     """Return the command-line reference as Markdown."""
     found = dict(commands("huton", main))
     links = ",\n".join(f"[{name}](#{name.replace(' ', '-')})" for name in found)
-    parts = [HEAD.strip(), links]
+    rows = {name: option_rows(command) for name, command in found.items()}
+    uses = Counter(row for each in rows.values() for row in each)
+    shared = [row for row, count in uses.items() if count > len(found) / 2]
+    parts = [HEAD.strip(), links, SHARED.strip(), *table(shared)]
     for name, command in found.items():
         parts += [f"## {name}", f"`{usage(name, command)}`", *paragraphs(command.help)]
-        options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
-        if options:
-            parts.append("\n".join(["| option | description |", "|---|---|", *map(option_row, options)]))
+        parts += options(rows[name], shared)
         parts += paragraphs(command.epilog)
     return "\n\n".join(parts) + "\n"
+
+
+def option_rows(command: click.Command) -> list[str]:
+    """Return the table rows of a command's visible options."""
+    return [option_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
+
+
+def options(rows: list[str], shared: list[str]) -> Iterator[str]:
+    """Yield the table of a command's own options, and a link to the *shared* ones that it takes.
+
+    A command that takes only some of the connection options lists them itself.
+    """
+    connection = [row for row in shared if not row.startswith(JSON_ROW)]
+    linked = [row for row in shared if row in rows] if set(connection) <= set(rows) else []
+    own = [row for row in rows if row not in linked]
+    yield from table(own)
+    if linked:
+        kind = "connection" if linked == connection else "shared"
+        yield f"It {'also ' if own else ''}takes the [{kind} options](#shared-options)."
+
+
+def table(rows: list[str]) -> list[str]:
+    """Return a table of options as one paragraph, or nothing if there are no *rows*."""
+    return ["\n".join(["| option | description |", "|---|---|", *rows])] if rows else []
 
 
 def commands(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
