@@ -13,6 +13,7 @@ from typing import Final
 
 from tools.reference_source import (
     Definition,
+    Docstring,
     Item,
     bases,
     definitions,
@@ -45,6 +46,11 @@ OPERATORS: Final = {
     "__reversed__": "reversed(x)",
 }
 """The special methods that a page mentions, and the syntax that calls each."""
+
+COMMON_ERRORS: Final = re.compile(
+    r"an argument is invalid\.|the node is closed\.|(trio|asyncio) is not running in this thread; .*"
+)
+"""Matches the reasons for errors that the index page gives once, for all calls."""
 
 PUBLIC_NAMES: Final = {
     name: (page, module)
@@ -145,7 +151,7 @@ class Page:
     def methods(self, name: str, variants: Variants, members: dict[str, Variants]) -> Iterator[str]:
         """Yield the methods of a class. Those without a docstring of their own get only a signature."""
         undocumented: list[str] = []
-        repeated: dict[str, list[str]] = {}
+        repeated: dict[tuple[str, str], dict[str, Definition]] = {}
         described: list[str] = []
         for key, method in members.items():
             shown = first(method)
@@ -153,19 +159,33 @@ class Page:
                 continue
             if not shown.docstring:
                 undocumented += [signatures(shown)] if name.endswith("Protocol") else []
-            elif see := re.fullmatch(rf"See ``(\w+)\.{key}``\.", shown.docstring):
-                repeated.setdefault(see[1], []).append(signatures(shown))
+            elif see := re.fullmatch(rf"See ``(\w+)\.{key}``\.(.*)", shown.docstring):
+                repeated.setdefault((see[1], see[2]), {})[key] = shown
             elif (other := self.first_class.setdefault((key, shown.docstring), name)) != name:
-                repeated.setdefault(other, []).append(signatures(shown))
+                repeated.setdefault((other, ""), {})[key] = shown
             else:
                 described += [f"### {name}.{key}", *function_entry(method)]
                 if len(method) < len(variants):
                     places = ["on trio" if each == "huton" else f"in `{each}`" for each in method]
                     described.append(f"This method exists only {' and '.join(places)}.")
         yield code("\n".join(undocumented)) if undocumented else ""
-        for other, lines in repeated.items():
-            yield from (f"See {self.link(other)} for:", code("\n".join(lines)))
+        for (other, remark), methods in repeated.items():
+            yield from self.repeated_methods(methods, other, inline(remark))
         yield from described
+
+    def repeated_methods(self, methods: dict[str, Definition], other: str, remark: str) -> Iterator[str]:
+        """Yield *methods* that the class *other* describes. They get signatures only if those differ from its own."""
+        originals = own_members(find(PUBLIC_NAMES[other][1], other))
+        own = [signatures(each) for each in methods.values()]
+        theirs = [signatures(originals[name]) for name in methods]
+        if not remark and list(map(without_await, own)) == list(map(without_await, theirs)):
+            names = ", ".join(f"`{name}()`" for name in methods)
+            is_async = any("async def" in each for each in own)
+            manner = "" if own == theirs else ", with await" if is_async else ", without await"
+            yield wrap(f"These methods work as in {self.link(other)}{manner}: {names}.")
+        else:
+            yield wrap(f"See {self.link(other)} for" + (f" these methods. {remark}" if remark else ":"))
+            yield code("\n".join(own))
 
 
 def heading(name: str, definition: Definition) -> str:
@@ -282,9 +302,16 @@ def differences(variants: Variants, about_sync: str) -> Iterator[str]:
         yield wrap(f"**In {' and '.join(modules)}:** {inline(note)}")
 
 
+def without_common_errors(docstring: str) -> Docstring:
+    """Parse a docstring, and drop the errors that any call can raise."""
+    paragraphs, sections = parse_docstring(docstring)
+    raises = [item for item in sections.get("Raises", ()) if not COMMON_ERRORS.fullmatch(item.text)]
+    return Docstring(paragraphs, sections | {"Raises": raises})
+
+
 def sentences(docstring: str) -> Iterator[str]:
     """Yield each sentence of the paragraphs, and each item of the sections."""
-    paragraphs, sections = parse_docstring(docstring)
+    paragraphs, sections = without_common_errors(docstring)
     for paragraph in paragraphs:
         yield from re.split(r"(?<=\.) (?=[A-Z`])", " ".join(paragraph.split()))
     for title, items in sections.items():
@@ -294,12 +321,12 @@ def sentences(docstring: str) -> Iterator[str]:
 
 def without_await(sentence: str) -> tuple[str, ...]:
     """Return the words of a sentence, except those that only say whether to await."""
-    return tuple(re.findall(r"\w+", re.sub(r"(with(out)? `*)?await|async|\ban?\b", "", sentence)))
+    return tuple(re.findall(r"\w+", re.sub(r"(with(out)? `*)?await|async|Async(?=Iterator)|\ban?\b", "", sentence)))
 
 
 def prose(docstring: str) -> Iterator[str]:
     """Yield a docstring as Markdown, without the attributes."""
-    paragraphs, sections = parse_docstring(docstring)
+    paragraphs, sections = without_common_errors(docstring)
     for paragraph in re.split(r"\n\n(?=\S)", "\n\n".join(paragraphs)):  # An indented example stays with its text.
         text, _, example = paragraph.partition("\n\n")
         if text.startswith("- "):
@@ -308,7 +335,7 @@ def prose(docstring: str) -> Iterator[str]:
             yield wrap(inline(re.sub("::$", ":", text)))
         yield code(textwrap.dedent(example)) if example else ""
     for title, label in (("Args", "Arguments"), ("Raises", "Raises")):
-        if title in sections:
+        if sections.get(title):
             yield from (f"**{label}**", bullets(sections[title]))
 
 

@@ -218,8 +218,9 @@ A change to a field's serializer counts as an edit of that field. A tool that tr
 removes or damages the whole patch.
 
 A patch names list items by position. If they have hidden fields, you can append to their list or empty it, but after
-any other edit of it a read raises `InvalidRequest`. So does a read whose validator removes or moves such items. Values
-that 0.8.0 or an earlier version wrote lack this check until you write them again.
+any other edit of it a read raises `InvalidRequest`. So does a read whose validator removes or moves such items. A value
+that was stored without a [seal](../../internals/formats.md#patches-of-values) lacks this check until you write it
+again.
 
 In a task's record, an edit wins unless your code could have caused the difference. A patched part ignores an edit:
 

@@ -60,7 +60,7 @@ def test_the_api_reference_has_every_documented_method(module: str) -> None:
         if inspect.isclass(cls) and not name.startswith("Coded")  # These refer to the class that they repeat.
         for method, function in inspect.getmembers(cls, inspect.isfunction)
         if function.__doc__ and function.__module__.startswith("huton") and not method.startswith("_")
-        if not any(f"def {method}(" in entries.get(base.__name__, "") for base in cls.__mro__)
+        if not any(re.search(rf"(def |`){method}\(", entries.get(base.__name__, "")) for base in cls.__mro__)
     ]
 
     assert missing == []

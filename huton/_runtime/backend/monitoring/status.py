@@ -81,7 +81,7 @@ class NodeStatus:
         members: all members, sorted by name; empty before bootstrap.
         data_version: the cluster's data format version; 0 before bootstrap. It increases after an upgrade, and
             older versions of huton then cannot be members.
-        oldest_release: the oldest release of huton that can open the data, such as "0.6.0"; None before bootstrap.
+        oldest_release: the oldest release of huton that can open the data, such as "0.9.0"; None before bootstrap.
         held_until: when the data version will rise unless a call needs that earlier, in seconds since 1970. None if it
             is the newest, or the setting ``data_version`` decides.
     """
