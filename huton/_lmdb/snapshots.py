@@ -2,7 +2,7 @@
 
 A snapshot contains records in key order, never LMDB pages, so the receiver cannot inherit a corrupt tree from the
 sender. The sender reads all records and verifies the checksums, order and count before it sends anything. The
-receiver appends the records to a new tree. docs/internals/formats.md, "SNAPSHOT", specifies the format;
+receiver appends the records to a new tree. docs/internals/formats.md, "Snapshots", specifies the format;
 tests/repository/test_formats_page.py checks the code against it.
 
 Snapshot files are synced as they grow, so other writes to the same disk never wait for more than a few MiB of them.

@@ -24,8 +24,7 @@ from huton.core.kv.results import CommandResult
 from huton.core.peers.handshake import error_from_refusal
 from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapshot, Term
 from huton.core.storage.layout import encode_entry, entry_key
-from huton.core.wire import admin, bootstrap, forwarding, frames, handshake, messages, relay, rpc, snapshots
-from huton.core.wire.codec import Codec
+from huton.core.wire import bootstrap, forwarding, frames, handshake
 from tests.core.storage import harness
 from tests.core.storage.dict_state import DictState
 from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, entry, persist
@@ -199,35 +198,21 @@ def test_journal_matches_the_page(tmp_path: Path) -> None:
 # -------------------------------------------------------------------------- between peers
 
 
-CODECS: Mapping[str, Codec[object]] = {
-    "HANDSHAKE": handshake._CODEC,
-    "ADDRESSES": handshake._ADDRESSES_CODEC,
-    "RELAY": relay._CODEC,
-    "MESSAGE": messages._CODEC,
-    "BOOTSTRAP": bootstrap._CODEC,
-    "ADMIN": admin._CODEC,
-    "SNAPSHOT": snapshots._CODEC,
-    "CLIENT": rpc._CODEC,
-}
-
-
-def test_each_frame_kind_has_a_section() -> None:
-    """CHUNK is the exception, because its payload is raw snapshot data."""
-    assert {kind.name for kind in frames.FrameKind} == {*CODECS, "CHUNK"}
-
-
-@pytest.mark.parametrize("kind", CODECS)
-def test_page_lists_each_message_class_and_field(kind: str) -> None:
-    """Class bytes and field names are part of the wire format, so the page must list all of them."""
-    section = PAGE.partition(f"\n### {kind}\n")[2].partition("\n### ")[0]
+def test_page_lists_the_handshake_and_the_stored_messages() -> None:
+    """Class bytes and field names are part of the format. tests/core/wire/messages.toml has the other messages."""
     documented = {
-        int(byte): (name, {field for part in cell.split(" · ") for field in part.partition(":")[0].split(", ")})
-        for byte, name, cell in tables(section, "byte | class")
+        (
+            int(byte),
+            name,
+            frozenset(field for part in cell.split(" · ") for field in part.partition(":")[0].split(", ")),
+        )
+        for byte, name, cell in tables(PAGE, "byte | class")
     }
-    classes = {prefix[0]: cls for cls, prefix in CODECS[kind]._prefixes.items()}
+    prefixes = handshake._CODEC._prefixes | handshake._ADDRESSES_CODEC._prefixes
+    prefixes[bootstrap.BootstrapProposal] = bootstrap._CODEC._prefixes[bootstrap.BootstrapProposal]
 
     assert documented == {
-        byte: (cls.__name__, {field.name for field in attrs.fields(cls)} or {"none"}) for byte, cls in classes.items()
+        (prefix[0], cls.__name__, frozenset(attrs.fields_dict(cls))) for cls, prefix in prefixes.items()
     }
 
 

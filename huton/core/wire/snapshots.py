@@ -1,4 +1,4 @@
-"""The control messages of a snapshot transfer. See docs/internals/formats.md, "SNAPSHOT"."""
+"""The control messages of a snapshot transfer. See docs/internals/formats.md, "Snapshots"."""
 
 from __future__ import annotations
 
