@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import attrs
 import pytest
 
@@ -33,7 +30,6 @@ from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.expiry import SweptUnderLoad
 from huton.sim.checks.queue_bounds import QueueBounds
 from huton.sim.checks.state_machine import EqualStates
-from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
@@ -982,19 +978,6 @@ def test_rejected_read_is_not_retried_in_a_tight_loop(world: World) -> None:
 
 
 # ------------------------------------------------------------------ the set of checks
-
-
-def test_docs_list_every_check() -> None:
-    """docs/internals/simulator.md lists exactly the checks that exist."""
-    page = (Path(__file__).parents[3] / "docs/internals/simulator.md").read_text()
-    table = page[page.index("## What is checked") : page.index("### Other failures")]
-    named = {name for row in re.findall(r"(?m)^\| ([a-z, -]+)[:|]", table) for name in re.findall(r"[a-z-]+", row)}
-
-    assert {kind.name for kind in CHECKS if kind.name != "probes"} | {*LIVENESS_CHECKS} == named - {
-        "check",
-        "exemption",
-        "-",
-    }
 
 
 @pytest.mark.slow

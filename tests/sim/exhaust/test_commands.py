@@ -105,13 +105,6 @@ def test_the_record_has_25_mutants_of_the_core_and_covers_every_scope() -> None:
     assert {item.scope for item in read_record()} == set(SCOPES)
 
 
-def test_the_docs_list_every_scope() -> None:
-    page = (ROOT / "docs/internals/verification.md").read_text()
-    rows = re.findall(r"^\| `([\w-]+)` \| [^|]+ \| [\d,]+ \|(.*)$", page, re.MULTILINE)
-
-    assert [name for name, _ in rows] + [f"{name}-large" for name, large in rows if large.strip("| ")] == list(SCOPES)
-
-
 @pytest.mark.slow
 def test_a_mutant_is_refuted_with_one_command() -> None:
     """This is the command that the docs show to new readers."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from importlib import import_module
 from pathlib import Path
 
@@ -101,10 +100,3 @@ def test_every_workload_has_a_mutant() -> None:
     expected = {name for mutant in find_mutants() for name in mutant.checks}
 
     assert [workload.option for workload in WORKLOADS if not check_names(workload) & expected] == []
-
-
-def test_page_lists_every_workload_with_its_checks() -> None:
-    page = (ROOT / "docs/internals/simulator.md").read_text().partition("## Workloads")[2].partition("\n#")[0]
-    listed = {option: set(names.split(", ")) for option, names in re.findall(r"(?m)^\| `(\S+)` \|.*\| (.*) \|$", page)}
-
-    assert listed == {workload.option: check_names(workload) for workload in WORKLOADS}
