@@ -20,14 +20,14 @@ SECTIONS = {
     " glossary ../../CHANGELOG ../README",
     "reference/python": "README nodes buckets collections transactions coordination tasks queues django errors testing",
     "internals": "../../CONTRIBUTING ../../tests/README architecture decisions raft disk formats buffers simulator"
-    " verification ../../specs/README adding-a-command ../../SECURITY",
+    " verification ../../specs/README adding-a-command ../../tools/README ../../SECURITY",
 }
 """The table of contents: the pages of each folder of ``docs/``. A page that is not listed is an error."""
 
 project = "huton"
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "examples/README.md", "specs/README.md", "tests/README.md"]
+include_patterns = ["*.md", "docs/**.md", "examples/README.md", "specs/README.md", "tests/README.md", "tools/README.md"]
 myst_heading_anchors = 4
 nitpicky = True
 highlight_language = "text"

@@ -1,1 +1,1 @@
-"""Run the checks that ``noxfile.py`` lists, for the scripts in ``.ci/``. See CONTRIBUTING.md."""
+"""Run the checks that ``noxfile.py`` lists, for the scripts in ``.ci/``. See tools/README.md."""

@@ -17,7 +17,7 @@ RESULTS: Final = Path(".ci/results.toml")
 """The tracked file with the results of the release's checks and of the nightly searches."""
 
 HEADER: Final = (
-    '# The latest result of each check. Only tools/checks writes this file; see "Release" in CONTRIBUTING.md.\n'
+    '# The latest result of each check. Only tools/checks writes this file; see "Release" in tools/README.md.\n'
 )
 
 

@@ -1,1 +1,1 @@
-"""Measure how many random bugs the gate catches; see "Random mutants" in CONTRIBUTING.md."""
+"""Measure how many random bugs the gate catches; see "Random mutants" in tools/README.md."""
