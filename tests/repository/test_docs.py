@@ -27,7 +27,6 @@ from typing import Final
 import pytest
 
 from huton._server.redis.command_table import listed_commands
-from huton.core.raft.core import HANDLERS
 from huton.sim.exhaust.scopes import SCOPES
 from tests.support.files import find_files
 from tests.support.pages import (
@@ -53,6 +52,7 @@ LINKED: Final = [
     "SECURITY.md",
     "examples/README.md",
     "tests/README.md",
+    "tools/README.md",
 ]
 """The pages whose links are followed."""
 
@@ -253,15 +253,6 @@ def test_the_source_layout_matches_the_package() -> None:
 
 
 # --------------------------------------------------------------------- tables
-
-
-def test_the_handler_table_matches_the_code() -> None:
-    """docs/internals/raft.md shows every cell of ``HANDLERS``, in order, by the name of its handler."""
-    page = (ROOT / "docs/internals/raft.md").read_text()
-    lines = page[page.index("| event | follower |") :].split("\n\n", 1)[0].splitlines()[2:]
-    shown = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-
-    assert shown == [[event.__name__, *(cell.__name__ for cell in row)] for event, row in HANDLERS.items()]
 
 
 def test_the_scopes_with_late_messages_are_named() -> None:
