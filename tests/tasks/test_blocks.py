@@ -731,6 +731,93 @@ def test_a_block_takes_back_its_own_cancellation_and_no_other(tasks, is_cancelle
     assert flow.enqueue().result(5) == [is_cancelled, int(is_cancelled)]
 
 
+async def survive_a_group(context, name):
+    """Before Python 3.13, this leaves a cancellation in ``Task.cancelling``."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(context.step(name, int, "x"))
+    except* StepFailed:
+        pass
+
+
+@pytest.mark.parametrize("wait", ["event", "gather", "group", "in cleanup"])
+@in_memory
+def test_a_block_expires_after_it_has_caught_the_failure_of_a_task_group(tasks, wait):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def limited():
+            with suppress(TimeoutError), context.timeout("limit", 1):
+                await survive_a_group(context, "first")
+                await survive_a_group(context, "second")
+                if wait == "group":
+                    async with asyncio.TaskGroup() as group:
+                        group.create_task(context.event("never"))
+                await (context.gather(context.event("never")) if wait == "gather" else context.event("never"))
+            return "late"
+
+        if wait != "in cleanup":
+            return await limited()
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            asyncio.current_task().uncancel()
+            return await limited()
+
+    start_worker(tasks)
+    assert flow.enqueue().result(5) == "late"
+
+
+@pytest.mark.parametrize("canceller", ["task", "group", "block"])
+@pytest.mark.parametrize("cleanup", ["finally", "group", "gather", "handler"])
+@in_memory
+def test_a_block_that_expires_during_a_cleanup_passes_the_cancellation_on(tasks, canceller, cleanup):
+    effects = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def patient():
+            try:
+                await context.event("never")
+            finally:
+                try:
+                    await context.step("undo", int, "x" if cleanup == "handler" else "1")
+                finally:
+                    await context.event("undone")
+
+        async def branch():
+            with suppress(TimeoutError), context.timeout("limit", 3):
+                await survive_a_group(context, "first")
+                if cleanup == "group":
+                    async with asyncio.TaskGroup() as group:
+                        group.create_task(patient())
+                        await context.event("nor this")
+                elif cleanup == "gather":
+                    await asyncio.gather(patient(), asyncio.sleep(0), return_exceptions=True)
+                await patient()
+            effects.append("continued")
+
+        if canceller == "block":
+            with suppress(TimeoutError), context.timeout("outer", 1):
+                await branch()
+            return
+        with suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                task = group.create_task(branch())
+                await context.sleep("pause", 1)
+                task.cancel() if canceller == "task" else group.create_task(context.step("fail", int, "x"))
+                await context.sleep("beyond the limit", 4)
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", 1.5, 2, 3)
+
+    # A group does not pass a second cancellation on to its tasks.
+    assert (run.info().status, effects) == ("waiting" if cleanup == "group" else "successful", []), run.info().errors
+    run.send("undone")
+    work(tasks, "asyncio", 5)
+    assert (run.result(0), effects) == (None, [])
+
+
 @pytest.mark.parametrize("others", [0, 1])
 @in_memory
 def test_an_expiry_in_a_group_hides_no_other_error(tasks, others):

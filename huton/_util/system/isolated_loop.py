@@ -269,11 +269,25 @@ class _Future(_Numbered, asyncio.Future[Any]):
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
+    """A task of the loop.
+
+    Attributes:
+        requests: by its place in ``cancelling``, each cancellation by a callback, with the error that has delivered it.
+    """
+
     _was_asked = False
 
+    def __init__(self, number: int, *args: Any, **options: Any) -> None:
+        self.requests: dict[int, BaseException | None] = {}
+        super().__init__(number, *args, **options)
+
     def cancel(self, msg: Any = None) -> bool:
+        loop = cast("IsolatedLoop", super().get_loop())
         if isinstance(sys.exception(), Exception):  # As in a task group whose own block has failed.
-            cast("IsolatedLoop", super().get_loop()).errors += 1
+            loop.errors += 1
+        self.requests = {number: error for number, error in self.requests.items() if number < self.cancelling()}
+        if asyncio.current_task(loop) is None:
+            self.requests[self.cancelling()] = None
         return super().cancel(msg)
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
@@ -289,6 +303,19 @@ class _Task(_Numbered, asyncio.Task[Any]):
             if getattr(self.get_coro(), "__qualname__", "") not in loop.unordered:
                 loop.refuse("as_completed")
         super().add_done_callback(callback, context=copy_context() if context is None else context)
+
+
+def count_cancellations(task: asyncio.Task[Any], error: BaseException, earlier: int) -> int:
+    """Return how many cancellations of *task* are under way while it handles *error*, apart from the *earlier* ones.
+
+    Before Python 3.13, ``cancelling`` keeps counting the one with which a failed task group has woken its task. The
+    group has dropped the error of that one, so it is not among those that *error* has replaced.
+    """
+    requests, numbers = task.requests if isinstance(task, _Task) else {}, range(earlier, task.cancelling())
+    handled: list[BaseException | None] = [error]
+    while (last := handled[-1]) is not None and last.__context__ not in handled:
+        handled.append(last.__context__)
+    return task.cancelling() - next((each for each in numbers if requests.get(each) in handled), earlier)
 
 
 async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
@@ -333,6 +360,8 @@ class _Guarded:
     def throw(self, error: Any, /, *_: Any) -> Any:
         interruption = self._loop.interruption  # It also replaces the errors of the tasks that this one awaits.
         is_interrupted = self._loop.ending is interruption and not isinstance(error, GeneratorExit)
+        if isinstance(task := asyncio.current_task(self._loop), _Task):
+            task.requests = {number: earlier or error for number, earlier in task.requests.items()}
         return self._step(self._coroutine.throw, interruption() if is_interrupted else error)
 
     def close(self) -> None:

@@ -22,6 +22,7 @@ import attrs
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
 from huton._util.exception_groups import leaves
+from huton._util.system.isolated_loop import count_cancellations
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
@@ -289,8 +290,8 @@ def _catching(block: Block, is_async: bool) -> Iterator[list[Block]]:
             cancellations = task.cancelling()
             try:
                 yield caught
-            except asyncio.CancelledError:
-                if not block.has_expired or task.cancelling() > cancellations + 1:
+            except asyncio.CancelledError as cancelled:
+                if not block.has_expired or count_cancellations(task, cancelled, cancellations) > 1:
                     raise
                 caught.append(block)
             finally:

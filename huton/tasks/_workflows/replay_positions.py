@@ -69,9 +69,7 @@ class ReplayPosition:
         saved = [call for call in begun if _record_of(call, history) is not None]
         self._stops: Final = {call for call, state in self._earlier.items() if state in (BEGUN, CANCELLED)}
         self._history: Final = history
-        self._unrecorded: Final = dict.fromkeys(
-            saved, ENDED
-        )  # A step is saved before the replay log learns of its end.
+        self._unrecorded: Final = dict.fromkeys(saved, ENDED)  # A step is saved before the log learns of its end.
         self._earlier.update(self._unrecorded)
         self._ahead: Final = {call: None for call, state in self._earlier.items() if state in (ENDED, CANCELLED)}
         self._latest: Final = {replay_log.get(f"{self._key}/last"), *saved} - {None}  # Those of them that ended last.
