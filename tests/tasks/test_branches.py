@@ -221,8 +221,9 @@ def test_enqueue_in_a_workflow_happens_once(tasks):
     start_worker(tasks)
     flow.enqueue(False).result()
     assert sent == [1, 1]
-    with pytest.raises(TaskFailed, match=r"use context\.start"):
-        flow.enqueue(True).result()
+    run = flow.enqueue(True)
+    time.sleep(3)
+    assert "use context.start" in run.info().errors[-1].rpartition("ReplayMismatch")[2]
     assert len(sent) == 4
 
 

@@ -12,7 +12,7 @@ from itertools import count
 import pytest
 
 import huton
-from huton.tasks import Task, TaskFailed, Tasks
+from huton.tasks import Task, Tasks
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete
 from huton.tasks._replay import Replayer
@@ -81,6 +81,11 @@ def skip_shipping(tasks, style):
 
 def verdict(tasks, style, run):
     return Replayer(tasks, TRIO if style == "trio" else ASYNCIO, 60).check(run.id).verdict
+
+
+def has_stopped(run):
+    (error,) = (info := run.info()).errors
+    return not info.finished_at and "with other arguments" in error.rpartition("ReplayMismatch: ")[2]
 
 
 def finish(tasks, style, run):
@@ -169,8 +174,7 @@ def test_a_later_cancellation_does_not_hide_changing_arguments(tasks, style, lim
     work(tasks, style)
     work(tasks, style, 1.2)
 
-    with pytest.raises(TaskFailed, match="with other arguments"):
-        run.result(0)
+    assert has_stopped(run)
 
 
 @in_memory_and_simulated
@@ -197,6 +201,11 @@ def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
 @pytest.mark.slow
 def test_a_timeout_that_expires_together_with_a_sleep():
     assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS
+
+
+@pytest.mark.slow
+def test_a_removed_call_that_lets_an_enqueue_overtake_a_saved_one():
+    assert random_deployments.check_seed(10536).total() == random_deployments.ROUNDS
 
 
 def mailer(script, mails, *, fields=(), style="plain"):
@@ -251,7 +260,7 @@ SERIAL = [("serial", int, field(default_factory=count().__next__))]
     ],
 )
 @in_memory
-def test_a_replay_recognizes_its_saved_calls_and_fails_at_a_new_one_before_them(
+def test_a_replay_recognizes_its_saved_calls_and_stops_at_a_new_one_before_them(
     _tasks, style, fields, *, before, after, added
 ):
     run = (tasks := mailer(f"{before} 2", mails := [], style=style)).registered["order"].enqueue()
@@ -263,7 +272,9 @@ def test_a_replay_recognizes_its_saved_calls_and_fails_at_a_new_one_before_them(
 
     assert "".join(mails) == (added or "")
     if added is None:
-        assert ["with other arguments" in each for each in run.info().errors] == [True]
+        assert has_stopped(run)
+        work(tasks, style, 2)
+        assert (run.result(0), mails) == (sum(map(str.isalpha, before)), [])
     else:
         assert run.result(0) == sum(map(str.isalpha, after))
 
@@ -294,8 +305,7 @@ def test_an_expired_timeout_does_not_hide_a_new_call_before_a_saved_one(tasks, s
     run.send("archived")
     work(tasks, style)
 
-    with pytest.raises(TaskFailed, match="InvalidRequest"):
-        run.result(0)
+    assert has_stopped(run)
 
 
 @pytest.mark.parametrize("is_expired", [False, True])
@@ -310,7 +320,7 @@ def test_large_arguments_can_be_compared_only_while_their_run_exists(_tasks, is_
     run.send("1")
     work(mailer("a 1", mails, fields=padding + SERIAL), "plain")
 
-    assert (mails, run.info().status) == (["a"], "failed" if is_large and is_expired else "successful")
+    assert (mails, run.info().status) == (["a"], "ready" if is_large and is_expired else "successful")
 
 
 @in_memory
@@ -320,7 +330,7 @@ def test_a_saved_call_that_no_longer_loads_is_not_taken_for_a_new_one(_tasks):
     run.send("1")
     work(mailer("a 1", mails, fields=[("note", int, 0)]), "plain")
 
-    assert (mails, run.info().status) == (["a"], "failed")
+    assert (mails, run.info().status) == (["a"], "ready")
 
 
 @in_memory

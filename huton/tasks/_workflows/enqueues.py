@@ -22,13 +22,14 @@ from math import inf
 from typing import Any, Final, cast, get_args
 
 from huton._runtime.runs.records import Call, Step, StepKind, derive_id, evolve, is_replay_log, is_timeout
-from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog
+from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
 from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.history import History, Order
 from huton.tasks._workflows.outcomes import RecordedOutcome
+from huton.tasks.errors import ReplayMismatch
 from huton.tasks.task import Task
 
 KEPT_CHARACTERS_MAX: Final = 64 << 10
@@ -142,8 +143,7 @@ class Enqueues:
     async def check(self, task: str, name: str, branches: Branches | None) -> None:
         """Return if the call *name* may continue. One that a timeout has interrupted must be interrupted again.
 
-        Raises:
-            InvalidRequest: the call is new, although the replay has yet to repeat or skip an earlier one of *task*.
+        A new call ahead of a saved one of *task* may stand for that one, so it stops even a run that is not strict.
         """
         recorded, blocks = self._recorded_outcome(name), enclosing.get()
         if recorded.was_interrupted:
@@ -158,8 +158,9 @@ class Enqueues:
                 await branches.turn(self._order_of(saved), within=blocks)
             if saved in self._unrepeated[task]:
                 problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
-                advice = "use context.start, or compute the arguments in a step"
-                raise self._attempt.final(InvalidRequest(f"{problem}: {advice}"))
+                advice = "If the code has changed, restore it. Otherwise use context.start, or compute them in a step"
+                self._attempt.refuse(ReplayMismatch(f"{problem}. {advice}"))
+                raise Suspended
 
     @contextmanager
     def recording(self, task: Task[..., Any], call: Call, name: str) -> Iterator[None]:
