@@ -15,10 +15,10 @@ import trio
 
 import huton.aio
 from huton._util.system import isolated_loop
-from huton.tasks import StepFailed, Tasks
+from huton.tasks import EventTimeout, StepFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO, current_runtime
 from huton.tasks._replay import Replayer
-from huton.tasks._workflows.branches import GRACE_S
+from huton.tasks._workflows.branches import GRACE_S, Branches
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.simulated import declare, in_memory, race, simulated, work
 
@@ -481,7 +481,7 @@ def test_a_cancellation_delays_no_step_for_an_unrelated_one(tasks, cause):
 
 
 @async_styles
-@pytest.mark.parametrize("cause", ["deadline", "deadline of transact", "lost race"])
+@pytest.mark.parametrize("cause", ["deadline", "deadline of transact", "lost race", "lost race of transact"])
 @in_memory
 def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted(tasks, style, cause):
     effects, paths = [], set()
@@ -493,7 +493,7 @@ def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted
         bid = (context.transact if cause.endswith("transact") else context.step)("bid", lambda *_: effects.append(1))
         try:
             with context.timeout("limit", 5 if cause.startswith("deadline") else 200):
-                await (race(context, "patience", 5, bid) if cause == "lost race" else bid)
+                await (race(context, "patience", 5, bid) if cause.startswith("lost") else bid)
             paths.add("in time")
         except TimeoutError:
             paths.add("late")
@@ -503,7 +503,130 @@ def test_a_step_that_waits_for_another_branch_does_not_begin_once_it_is_unwanted
     run = declare(tasks, style, flow, tries=1).enqueue()
     work(tasks, style)
 
-    assert (run.result(0), effects, paths) == (None, [], {"in time" if cause == "lost race" else "late"})
+    assert (run.result(0), effects, paths) == (None, [], {"in time" if cause.startswith("lost") else "late"})
+
+
+@in_memory
+def test_a_step_that_waits_for_another_branch_does_not_begin_once_an_error_has_cancelled_it(tasks):
+    effects = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        with suppress(StepFailed):
+            await context.gather(context.step("quote", int, "x"), context.step("export", time.sleep, 8))
+        with suppress(EventTimeout):
+            await context.gather(context.step("bid", effects.append, "bid"), context.event("approved", timeout=5))
+        await context.step("withdraw", effects.append, "withdrawn")
+        await context.sleep("replay", 0)
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert (run.result(0), effects) == (None, ["withdrawn"])
+
+
+@pytest.mark.parametrize("wrapper", ["none", "shield", "gather"])
+@in_memory
+def test_the_cleanup_of_a_lost_race_follows_its_step_even_in_a_new_task(tasks, wrapper):
+    effects = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def pay():
+            try:
+                await context.step("charge", lambda: time.sleep(5) or effects.append("charged"))
+            except asyncio.CancelledError:
+                refund = context.step("refund", effects.append, "refunded")
+                await {"none": lambda it: it, "shield": asyncio.shield, "gather": context.gather}[wrapper](refund)
+                raise
+
+        await race(context, "patience", 1, pay())
+        await context.sleep("replay", 10)
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", 11)
+
+    assert (run.result(0), effects) == (None, ["charged", "refunded"])
+
+
+@in_memory
+def test_a_caught_failure_of_a_task_group_makes_no_later_step_wait_for_a_lost_race(tasks):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        with suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(context.step("parse", int, "x"))
+        began = await context.step("began", time.time)
+        await race(context, "patience", 1, context.step("quote", time.sleep, 100))
+        return await context.step("next", time.time) - began
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.result(0) < 3
+
+
+@pytest.mark.parametrize("cause", ["error", "lost race"])
+@in_memory
+def test_a_cancelled_plain_step_gets_no_further_try(tasks, cause):
+    tries = []
+
+    def charge():
+        tries.append(None)
+        raise ConnectionError
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        call = context.using(tries=5, backoff=GRACE_S * 2).step("charge", charge)
+        with suppress(StepFailed):
+            await (
+                context.gather(call, context.step("a", int, "x")) if cause == "error" else race(context, "a", 1, call)
+            )
+        await context.step("refund", int)
+        await context.sleep("replay", GRACE_S * 4)
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", GRACE_S * 5)
+
+    assert (run.result(0), len(tries)) == (None, 1)
+
+
+@async_styles
+@in_memory
+def test_a_step_that_is_cancelled_just_before_its_function_is_called_does_not_begin(tasks, style, monkeypatch):
+    effects, await_replay_log = [], Branches.await_replay_log
+
+    async def stall(branches, changes):
+        await branches.runtime.sleep(2)
+        await await_replay_log(branches, changes)
+
+    async def beat():
+        effects.append("beat")
+
+    async def flow(context):
+        await race(context, "patience", 1, context.step("beat", beat))
+        await context.sleep("replay", 3)
+
+    monkeypatch.setattr(Branches, "await_replay_log", stall)
+    run = declare(tasks, style, flow, tries=1).enqueue()
+    work(tasks, style, 4)
+
+    assert (run.result(0), effects) == (None, [])
+
+
+@pytest.mark.parametrize("library", ["context", "asyncio"])
+@in_memory
+def test_a_failed_try_saves_a_long_step_and_says_if_that_is_cancelled(tasks, library, caplog):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        upload = context.step("upload", asyncio.sleep, GRACE_S * 3)
+        await (context if library == "context" else asyncio).gather(upload, context.step("parse", int, "x"))
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert [step.name for step in run.info().steps] == ["upload"]
+    assert ("the end of the try is held up" in caplog.text) == (library == "context")
 
 
 @async_styles

@@ -57,6 +57,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         unordered: the names of the coroutines whose order does not matter.
         ending: what ``end`` raises in the tasks, once it has been called.
         errors: grows whenever a task fails, or is cancelled by code that handles an error.
+        cancellations: grows whenever a task is cancelled.
     """
 
     interruption: ClassVar[type[BaseException]]
@@ -64,7 +65,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
 
     def __init__(self) -> None:
         self.ending: type[BaseException] | None = None
-        self.errors = 0
+        self.errors = self.cancellations = 0
         self._tasks: Final[dict[_Task, None]] = {}
         self._task_numbers: Final = count()
         self._future_numbers: Final = count()
@@ -134,9 +135,11 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         return not self._ready and (task := asyncio.current_task()) is not None and not task.cancelling()
 
     @property
-    def is_cleaning_up(self) -> bool:
-        """Whether the calling task has been cancelled."""
-        return (task := asyncio.current_task(self)) is not None and task.cancelling() > 0
+    def cancelled_at(self) -> int:
+        """``cancellations`` after the latest one of the calling task, or of the task whose cleanup has started it."""
+        if isinstance(task := asyncio.current_task(self), _Task):
+            return task.cancelled_at
+        return self.cancellations if task is not None and task.cancelling() else 0
 
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks are paused, so its duration changes no order."""
@@ -220,6 +223,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
             raise TypeError(f"a coroutine was expected, got {coro!r}")
         self._tasks[task := _Task(next(self._task_numbers), _Guarded(self, coro), loop=self, **options)] = None
         task.add_done_callback(self._tasks.pop)
+        task.cancelled_at = self.cancelled_at
         return task
 
     def get_debug(self) -> bool:
@@ -275,6 +279,7 @@ class _Task(_Numbered, asyncio.Task[Any]):
         requests: by its place in ``cancelling``, each cancellation by a callback, with the error that has delivered it.
     """
 
+    cancelled_at = 0
     _was_asked = False
 
     def __init__(self, number: int, *args: Any, **options: Any) -> None:
@@ -285,6 +290,7 @@ class _Task(_Numbered, asyncio.Task[Any]):
         loop = cast("IsolatedLoop", super().get_loop())
         if isinstance(sys.exception(), Exception):  # As in a task group whose own block has failed.
             loop.errors += 1
+        self.cancelled_at = loop.cancellations = loop.cancellations + 1
         self.requests = {number: error for number, error in self.requests.items() if number < self.cancelling()}
         if asyncio.current_task(loop) is None:
             self.requests[self.cancelling()] = None

@@ -85,7 +85,7 @@ def may_retry(error: BaseException, retry_if: RetryIf | None, attempt: Attempt) 
 
 
 class DeadlinePassed(Exception):
-    """A step gets no further try, because a block of ``Context.timeout`` around it is due. No workflow sees this."""
+    """A step gets no further try, because it is cancelled or a ``Context.timeout`` is due. No workflow sees this."""
 
 
 @attrs.frozen

@@ -93,7 +93,7 @@ class Branches:
         self._report: Final = report
         self._changed = self.runtime.event()
         self._steps: Final[dict[Running, Callable[[], bool]]] = {}  # Starting, running or ended, with ``can_stop``.
-        self._orphans: Final[dict[Running, int]] = {}  # Those of cancelled tasks, with the count of earlier errors.
+        self._orphans: Final[dict[Running, tuple[int, int]]] = {}  # Those of cancelled tasks, with ``began``.
         self._starting: Final[list[tuple[Context, Callable[[], Coroutine[Any, Any, None]]]]] = []
         self._ended: Final[dict[Running, asyncio.Future[None]]] = {}  # The body has yet to learn of these.
         self._saving: Final[list[Order]] = []
@@ -134,7 +134,7 @@ class Branches:
         has_succeeded = has_ended and not attempt.waits and not main.cancelled() and main.exception() is None
         while not has_succeeded and len(self._steps) > len(self._starting) + len(self._ended):
             self._changed = self.runtime.event()
-            await self.runtime.wait(self._changed)
+            await self._await_orphans(self._changed, "the end of the try")
         if not has_ended:
             raise Suspended
         return main.result()
@@ -178,33 +178,34 @@ class Branches:
 
     # ------------------------------------------------------------------ calls of the branches
 
-    async def step(self, operation: Callable[[], Awaitable[T]], can_stop: Callable[[bool], bool]) -> T:
+    async def step(self, operation: Callable[[], Awaitable[T]], can_stop: Callable[[], bool]) -> T:
         """Run *operation* in the worker's loop, after the running steps of cancelled tasks, if it may undo those.
 
-        That takes an error or a cleanup. *can_stop* says if it can be interrupted, and is told if it is still waiting.
+        That takes an error or a cleanup. *can_stop* is called once it is unwanted, and says if it can be interrupted.
         """
         attempt, loop, running, done = self._attempt, self.loop, Running(), asyncio.Future[None](loop=self.loop)
-        errors, settled = loop.errors + len(attempt.raised), loop.errors + attempt.handled
-        earlier = [each for each, before in self._orphans.items() if errors > before or loop.is_cleaning_up]
+        errors, cancelled_at = loop.errors + len(attempt.raised), loop.cancelled_at
+        began = loop.errors + attempt.handled, loop.cancellations
+        earlier = [each for each, then in self._orphans.items() if errors > then[0] or cancelled_at > then[1]]
 
         async def run() -> None:
             while not running.future.done() and (left := [each for each in earlier if not each.future.done()]):
-                await self.runtime.wait(event := self.runtime.event_of(left[-1].future, running.future), GRACE_S)
-                if not event.is_set():
-                    attempt.logger.warning("%s: the next step is held up by a step of a cancelled branch", attempt)
+                event = self.runtime.event_of(left[-1].future, running.future)
+                if not await self._await_orphans(event, "the next step"):
                     self._interrupt(*left)
             await running.run(operation)
             self._ended[running] = done
             self._changed.set()
 
         self._starting.append((copy_context(), run))
-        self._steps[running] = lambda: can_stop(not all(each.future.done() for each in earlier))
+        self._steps[running] = can_stop
         try:
             await done
         except asyncio.CancelledError:
-            self._orphans[running] = settled
-            # After a new error, the try may fail, and the next one would only repeat the step.
-            if loop.ending is None and not attempt.waits and attempt.handled == len(attempt.raised):
+            self._orphans[running] = began
+            # After a new error, the try may fail, and the next one would only repeat a step that has begun.
+            is_wanted = attempt.handled < len(attempt.raised) and running.future.running()
+            if loop.ending is None and not attempt.waits and not is_wanted:
                 self._interrupt(running)
             raise
         return cast("T", running.future.result())
@@ -269,6 +270,7 @@ class Branches:
         if self._ended:
             for step, done in self._ended.items():
                 del self._steps[step]
+                self._orphans.pop(step, None)
                 if not done.cancelled():
                     done.set_result(None)
             self._ended.clear()
@@ -298,9 +300,17 @@ class Branches:
         attempt.waits.update(waits)
         attempt.is_over = True
 
+    async def _await_orphans(self, event: Any, subject: str) -> bool:
+        """Return whether *event* is set within ``GRACE_S``. Otherwise log if a cancelled task's step is running."""
+        await self.runtime.wait(event, GRACE_S)
+        if not event.is_set() and any(each.future.running() for each in self._orphans):
+            self._attempt.logger.warning("%s: %s is held up by a step of a cancelled branch", self._attempt, subject)
+        return bool(event.is_set())
+
     def _interrupt(self, *steps: Running) -> None:
-        for step in [each for each in steps if not (each.is_cancelled or each.future.done()) and self._steps[each]()]:
-            step.cancel()
+        for step in steps:
+            if not (step.is_cancelled or step.future.done()) and (not step.future.running() or self._steps[step]()):
+                step.cancel()
 
     def _queue(self, caller: _Caller, order: Order) -> None:
         caller.waits = {}

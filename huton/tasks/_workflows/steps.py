@@ -215,7 +215,7 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        can_stop: Callable[[bool], bool] = lambda _: False,
+        can_stop: Callable[[], bool] = lambda: False,
         *,
         check: Callable[[], Awaitable[None]] | None = None,
     ) -> Step:
@@ -277,7 +277,7 @@ class BaseContext:
             if branches is None:
                 await self._at_once(runtime, partial(self._look, waits=due))
             else:
-                await branches.step(partial(branches.look, due), lambda _: False)
+                await branches.step(partial(branches.look, due), lambda: False)
 
     async def _check_return(self, runtime: Runtime) -> None:
         """Apply the ``PathCheck`` to a workflow whose function has returned."""
@@ -306,7 +306,7 @@ class BaseContext:
         kind: StepKind,
         name: str,
         operation: Callable[[], Awaitable[Step]],
-        can_stop: Callable[[bool], bool],
+        can_stop: Callable[[], bool],
         *,
         blocks: tuple[Block, ...],
     ) -> Step:
@@ -465,12 +465,17 @@ class BaseContext:
             raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
         self._path.check_arguments("step", name, target, args, kwargs, key=self.key)
         function = partial(target, *args, **kwargs)
-        attempt, kind, is_awaiting = self._attempt, result_type(function), False
+        attempt, kind, is_awaiting, is_wanted = self._attempt, result_type(function), False, True
         returned: list[object] = []
         hooked = None if self._hooks is None else self._hooks.around(function, may_await=runtime is not BLOCKING)
         if tries is not None:
             blocks = [each for each in enclosing.get() if not each.position.has_passed(f"step/{name}")]
-            tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
+            tries = attrs.evolve(tries, time_left=lambda: time_left(blocks) if is_wanted else 0)
+
+        def can_stop() -> bool:
+            nonlocal is_wanted
+            is_wanted = False  # A thread cannot be interrupted, but it begins no further try.
+            return is_awaiting
 
         async def save(runtime: Runtime, value: object) -> Step:
             report_try(attempt.id, name, None)
@@ -505,6 +510,9 @@ class BaseContext:
             try:
                 is_inline = runtime is BLOCKING or inspect.iscoroutinefunction(function)
                 value = call() if is_inline else await runtime.offload(call)
+                if not is_wanted and inspect.iscoroutine(value):
+                    value.close()
+                    raise DeadlinePassed
                 if runtime is not BLOCKING and inspect.isawaitable(value):
                     with Inside(name, reports=True):
                         is_awaiting = True
@@ -517,7 +525,7 @@ class BaseContext:
                 raise
 
         try:
-            step = await self._once(runtime, "step", name, operation, lambda is_waiting: is_waiting or is_awaiting)
+            step = await self._once(runtime, "step", name, operation, can_stop)
         except (asyncio.CancelledError, trio.Cancelled):
             is_intended = attempt.handled == len(attempt.raised)  # Otherwise ``Branches.step`` lets it continue.
             if is_intended and not attempt.is_over and self._history.outcome("step", name) is None:
