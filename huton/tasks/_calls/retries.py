@@ -132,12 +132,8 @@ class StepTries:
                     value = self._result(running)
                 return self._await(function, value, number) if inspect.isawaitable(value) else value
             except Exception as error:
-                if (
-                    number == self.tries
-                    and self.timeout
-                    and not running.done()
-                    and self._may_repeat(number - called_in)
-                ):
+                is_hung = self.timeout and not running.done()
+                if number == self.tries and is_hung and self._may_repeat(number - called_in):
                     raise
                 self._back_off(self._delay(error, number), running)
                 if self._is_over():

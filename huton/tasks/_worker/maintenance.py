@@ -271,9 +271,8 @@ class _Keeper:
         is_new = call.enqueued_at > max(self._started_at, time.time() - NEW_QUEUE_S)
         if is_new or (queue := self._application.queue_of(call)) is None or self._prefix + queue == job.queue:
             return False
-        move = partial(
-            _move, job, *parsed, self._prefix + queue, limiter=self._application.limiter_for(call.join(), None)
-        )
+        limiter = self._application.limiter_for(call.join(), None)
+        move = partial(_move, job, *parsed, self._prefix + queue, limiter=limiter)
         complete(self._connection.transact(BLOCKING, move, job.token))
         return True
 

@@ -73,9 +73,8 @@ class Worker:
         self.runs_tasks = True
         self.kill_functions: Callable[[], object] = lambda: None
         self.on_failure: Callable[[], object] = lambda: None
-        abandoned_max = (
-            max(ABANDONED_THREADS_MIN, concurrency) if type(concurrency) is int else 0
-        )  # ``Queue.work`` checks it.
+        # ``Queue.work`` checks the concurrency.
+        abandoned_max = max(ABANDONED_THREADS_MIN, concurrency) if type(concurrency) is int else 0
         self.supervisor: Final = Supervisor(application.library, abandoned_max=abandoned_max, give_up=self._give_up)
         self._stop: Callable[[], object] = lambda: None
         self._application: Final = application
