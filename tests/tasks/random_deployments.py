@@ -22,7 +22,9 @@ import argparse
 import copy
 import itertools
 import logging
+import sys
 import time
+import traceback
 from collections import Counter
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -351,9 +353,16 @@ def main():
     first, _, last = parser.parse_args().seeds.partition("..")
     logging.disable()
     seeds = range(int(first), int(last or first) + 1)
-    counts = sum((check_seed(seed, scenario) for seed in seeds for scenario in (play, play_in_block)), Counter())
+    counts, has_failed = Counter(), False
+    for seed, scenario in itertools.product(seeds, (play, play_in_block)):
+        try:
+            counts += check_seed(seed, scenario)
+        except Exception:
+            has_failed = True
+            print(traceback.format_exc(), flush=True)
     for (verdict, has_stopped), count in sorted(counts.items()):
         print(f"{verdict}, {'stopped' if has_stopped else 'continued'}: {count} deployments")
+    sys.exit(has_failed)
 
 
 if __name__ == "__main__":
