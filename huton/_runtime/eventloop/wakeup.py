@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from huton.errors import RequestError
+from huton.errors import HutonError
 
 
 class Wakeup:
@@ -46,9 +46,9 @@ class TaskWaiter:
 
     def __init__(self) -> None:
         self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
-        self._result: bytes | RequestError = b""
+        self._result: bytes | HutonError = b""
 
-    def __call__(self, result: bytes | RequestError) -> None:
+    def __call__(self, result: bytes | HutonError) -> None:
         if self._task is not None:
             self._result = result
             trio.lowlevel.reschedule(self._task)
@@ -56,7 +56,7 @@ class TaskWaiter:
     async def wait(self) -> bytes:
         """Wait for the request's result and return it, or raise its error."""
         await trio.lowlevel.wait_task_rescheduled(self._abort)
-        if isinstance(self._result, RequestError):
+        if isinstance(self._result, HutonError):
             raise self._result
         return self._result
 

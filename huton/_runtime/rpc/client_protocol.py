@@ -34,6 +34,7 @@ from huton.core.wire.rpc import (
     encode_client_frame,
 )
 from huton.errors import (
+    CorruptRecord,
     InvalidRequest,
     NoLeader,
     NotUpgraded,
@@ -70,7 +71,7 @@ TIMED_OUT_SHARE: Final = 0.9
 RESEND_DELAY_NS: Final = 250_000_000
 """How long a write that keeps retrying waits after a node has failed to learn its outcome."""
 
-Result = bytes | RequestError
+Result = bytes | RequestError | CorruptRecord
 ResultCallback = Callable[[Result], object]
 
 
@@ -547,7 +548,7 @@ class PendingCalls:
             return
         if (
             type(result) in (NoLeader, OutcomeUnknown)
-            and not isinstance(result, bytes)
+            and isinstance(result, RequestError)
             and self._may_retry(now, write, result)
         ):
             if isinstance(result, NoLeader) and write.send_count == 1:

@@ -8,7 +8,16 @@ from typing import Final
 from huton import errors
 from huton.core.replica import Overtaken, SessionOver
 from huton.core.wire.rpc import ClientChallenge, ClientProof, ClientReply, compute_proof
-from huton.errors import CommandFailed, Fenced, HutonError, OversizedValue, RequestError, command_failed, stable_name
+from huton.errors import (
+    CommandFailed,
+    CorruptRecord,
+    Fenced,
+    HutonError,
+    OversizedValue,
+    RequestError,
+    command_failed,
+    stable_name,
+)
 
 FENCED: Final = "fenced"
 """The code of ``Fenced``, which an older client takes for ``NoLeader``."""
@@ -29,7 +38,7 @@ def error_reply(id: int, error: Exception, revision: int) -> ClientReply:
     return ClientReply(id, error=stable_name(error), code=code, message=str(error), revision=revision)
 
 
-def decode_error(reply: ClientReply) -> RequestError | None:
+def decode_error(reply: ClientReply) -> RequestError | CorruptRecord | None:
     """Return the error in *reply*, or None if the request succeeded."""
     if not reply.error:
         return None
@@ -40,7 +49,7 @@ def decode_error(reply: ClientReply) -> RequestError | None:
     if reply.error == "NoLeader" and reply.code == FENCED:
         return Fenced(reply.message)
     error = error_from_name(reply.error, reply.message)
-    return error if isinstance(error, RequestError) else RequestError(f"{reply.error}: {reply.message}")
+    return error if isinstance(error, RequestError | CorruptRecord) else RequestError(f"{reply.error}: {reply.message}")
 
 
 def solve_challenge(challenge: ClientChallenge, token: str | None) -> ClientProof:

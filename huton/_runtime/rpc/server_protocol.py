@@ -56,6 +56,7 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import (
     CommandFailed,
+    CorruptRecord,
     FrameError,
     InvalidRequest,
     NotUpgraded,
@@ -70,7 +71,7 @@ SESSIONS_MAX: int = 8
 A client normally needs one session, and needs two while it is replacing its session.
 """
 
-Result = bytes | RequestError
+Result = bytes | RequestError | CorruptRecord
 ResultCallback = Callable[[Result], object]
 
 
@@ -249,10 +250,10 @@ class RpcRequestHandler:
             )
             decoded = decode_query(query)
             return check_reply_size(decoded.encode_result(self._permissions.evaluate(decoded, context)))
-        except RequestError as error:
+        except (RequestError, CorruptRecord) as error:
             return error
         except Exception as error:
-            # An unexpected error, such as from a corrupt record, fails only this request.
+            # An unexpected error fails only this request.
             return RequestError(f"{type(error).__name__}: {error}")
 
     # ------------------------------------------------------------------ replies

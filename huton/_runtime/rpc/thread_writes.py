@@ -37,7 +37,7 @@ from huton.core.wire.rpc import (
     decode_client_payload,
     encode_client_frame,
 )
-from huton.errors import FrameError, HutonError, NoLeader, OutcomeUnknown, RequestError
+from huton.errors import FrameError, HutonError, NoLeader, OutcomeUnknown
 
 OPEN_AFTER_WRITES: int = 16
 """A client opens a link after this many writes from threads, so that a short program does not pay for one."""
@@ -205,7 +205,7 @@ class DirectLink:
         session.used_at = sent_at
         return reply.data
 
-    def _may_need_retry(self, error: RequestError) -> bool:
+    def _may_need_retry(self, error: Exception) -> bool:
         """Return whether ``PendingCalls`` may send a write again after *error*."""
         if isinstance(error, (NoLeader, OutcomeUnknown)) and self._client.calls.node_timeout_ns:
             return True

@@ -39,7 +39,7 @@ from huton.core.kv.keyspace import (
     value_size,
 )
 from huton.core.statemachine import StateReader
-from huton.errors import RequestError
+from huton.errors import CorruptRecord, RequestError
 
 PAGE_ENTRIES: Final = 50
 PAGE_BYTES: Final = 4 << 20
@@ -116,7 +116,7 @@ async def _stream_pages(context: ServerContext, place: _Place) -> AsyncGenerator
         finally:
             if watcher is not None:
                 watchers.remove(watcher)
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         # The status has already been sent. The page gets the error when it reconnects.
         raise trio.BrokenResourceError(str(error)) from error
 

@@ -70,7 +70,7 @@ from huton._server.http.tasks import (
 from huton._server.http.transactions import put_transaction
 from huton._server.http.watch import watch_keys
 from huton._util.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
-from huton.errors import Fenced, RequestError
+from huton.errors import CorruptRecord, Fenced, RequestError
 
 READY_TIMEOUT_S: Final = 0.5
 """How long ``/ready`` waits before it reports failure. Many load balancers time out after 1 s."""
@@ -151,7 +151,7 @@ async def dispatch(context: ServerContext, verb: bytes, handler: RouteHandler, r
             return await _read_untagged(context, handler, request)
         refuse_preconditions(request.headers)
         return await handler(context, request)
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         return to_http_problem(error).to_response()
     except HttpProblem as problem:
         return problem.to_response()

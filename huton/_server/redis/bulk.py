@@ -20,7 +20,7 @@ from huton.core.kv.commands import RevisionResult, SetMany, encode_command_unche
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
 from huton.core.kv.redis.additions import ADDITIONS
 from huton.core.kv.redis.calls import Call
-from huton.errors import CommandFailed, RequestError
+from huton.errors import CommandFailed, CorruptRecord, RequestError
 
 COMMANDS_MIN: int = 4
 """A shorter run does not repay the setup."""
@@ -44,7 +44,7 @@ async def execute_uniform(session: RedisSession, run: CommandRun) -> Sequence[Re
         if name == b"SET":
             return await _set_all(session, commands)
         return await _add_all(session, commands) if name in ADDITIONS else None
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         return [session.server.error_reply(error)] * len(commands)
 
 

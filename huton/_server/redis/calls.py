@@ -18,7 +18,7 @@ from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.results import CallResult, decode_result
 from huton.core.kv.work import BYTES_PER_UNIT, WorkMeter
 from huton.core.statemachine import StateReader
-from huton.errors import InvalidRequest, RemoteError, RequestError
+from huton.errors import CorruptRecord, InvalidRequest, RemoteError, RequestError
 
 READ_RUN_WORK: Final = 8_192
 """Pipelined reads are answered together until they have done this much work. Then other clients get a turn."""
@@ -114,7 +114,7 @@ async def execute_read_calls(session: RedisSession, commands: Sequence[Command])
                 await server.reply_budget.wait_for_space()
                 reply = await server.runner.read(backend.state, read)
             replies.append(_client_reply(session, call, command, reply))
-        except RequestError as error:
+        except (RequestError, CorruptRecord) as error:
             replies.append(server.error_reply(error))
         if meters:
             server.count_lookups(meters[-1])

@@ -25,7 +25,7 @@ from huton.core.kv.limits import V9_KEY_BYTES_MAX
 from huton.core.kv.redis.additions import ADDITIONS
 from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.results import RevisionResult, encode_result
-from huton.errors import RemoteError, RequestError
+from huton.errors import CorruptRecord, RemoteError, RequestError
 
 GET_PREFIX: Final = b"*2\r\n$3\r\nGET\r\n"
 SET_PREFIX: Final = b"*3\r\n$3\r\nSET\r\n"
@@ -235,8 +235,8 @@ class FastPath:
             self._reply("write", reply)
 
     def _fail(self, kind: RequestKind, error: Exception) -> None:
-        """Send a ``RequestError`` to the client, and pass any other *error* to the connection handler."""
-        if not isinstance(error, RequestError):
+        """Send *error* to the client if it concerns only this request, and otherwise to the connection handler."""
+        if not isinstance(error, RequestError | CorruptRecord):
             self._resume_handler(error)
             return
         try:

@@ -29,7 +29,7 @@ from huton.core.kv.keyspace import get_entry
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.redis.command_table import REVISED_MAX, TABLE
 from huton.core.kv.values.expiry import TTL_COMMANDS
-from huton.errors import InvalidRequest, RequestError, WrongType
+from huton.errors import CorruptRecord, InvalidRequest, RequestError, WrongType
 
 YIELD_THRESHOLD_KEYS: Final = 32
 """A command that reads more keys than this first yields to the event loop, so that other clients are not starved."""
@@ -77,7 +77,7 @@ async def execute_run(session: RedisSession, run: CommandRun, in_order: OrderedR
 async def _execute_alone(session: RedisSession, handler: CommandHandler, command: Command) -> Reply:
     try:
         reply = await handler(session, command)
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         return session.server.error_reply(error)
     name = command[0].upper()
     if name in MISS_REPLIES:
@@ -99,7 +99,7 @@ async def _execute_read(session: RedisSession, action: ReadCommand, command: Com
             entries = (get_entry(backend.state(), session.bucket, key),)
         session.server.count_lookup(entries[0] is not None)
         return action.make_reply(entries)
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         return session.server.error_reply(error)
 
 
@@ -124,9 +124,9 @@ async def _execute_reads(session: RedisSession, run: Sequence[tuple[ReadCommand,
             del entries
             await reply_budget.wait_for_space()
             entries = await runner.read(backend.state, read)
-    except RequestError as error:
-        if isinstance(error, InvalidRequest) and len(counts) > 1:
-            return await _execute_reads(session, run[:1])  # Fail only the command with the invalid key.
+    except (RequestError, CorruptRecord) as error:
+        if isinstance(error, InvalidRequest | CorruptRecord) and len(counts) > 1:
+            return await _execute_reads(session, run[:1])  # Fail only the command with the invalid or damaged key.
         return [session.server.error_reply(error)] * len(counts)
     misses = sum([entry is None for entry in entries])
     session.server.hits += len(entries) - misses

@@ -26,6 +26,7 @@ from huton.core.kv.redis.replies import error_text
 from huton.core.kv.work import WorkMeter
 from huton.errors import (
     CommandFailed,
+    CorruptRecord,
     NoLeader,
     OutcomeUnknown,
     Overloaded,
@@ -55,7 +56,8 @@ LOADING_NS: Final = 10_000_000_000
 The time is counted from the first LOADING reply. Some clients automatically retry after LOADING.
 """
 
-_ERROR_PREFIXES: Final[tuple[tuple[type[RequestError], str], ...]] = (
+_ERROR_PREFIXES: Final[tuple[tuple[type[Exception], str], ...]] = (
+    (CorruptRecord, "CORRUPT"),
     (NoLeader, "NOLEADER"),
     (OutcomeUnknown, "OUTCOMEUNKNOWN"),
     (Overloaded, "OVERLOADED"),
@@ -233,7 +235,7 @@ class ServerState:
         self.hits += meter.hits
         self.misses += meter.misses
 
-    def error_reply(self, error: RequestError) -> ErrorReply:
+    def error_reply(self, error: RequestError | CorruptRecord) -> ErrorReply:
         """Convert *error* to a Redis error reply, and clear its traceback."""
         clear_tracebacks(error)
         if self.is_broker and isinstance(error, OutcomeUnknown | NoLeader | Overloaded | StorageFull):

@@ -32,6 +32,7 @@ from huton.config import Address
 from huton.errors import (
     AdminRequestRefused,
     ConfigError,
+    CorruptRecord,
     HutonError,
     InvalidRequest,
     NoLeader,
@@ -68,6 +69,7 @@ _REVISION_HEADERS: Final = {
 _ERROR_TYPES: Final = {
     "no-leader": NoLeader,
     "order-refused": AdminRequestRefused,
+    "corrupt-record": CorruptRecord,
     "forbidden": PermissionDenied,
     "overloaded": Overloaded,
     "storage-full": StorageFull,

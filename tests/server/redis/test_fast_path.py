@@ -15,7 +15,7 @@ from huton._server.redis import handler
 from huton.core.kv.limits import V9_KEY_BYTES_MAX
 from huton.core.kv.redis.command_table import CALLS_SINCE
 from huton.core.kv.results import DeleteResult, encode_result
-from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
+from huton.errors import Overloaded, RemoteError, RequestError
 from tests.server.redis.packing import packed
 from tests.server.redis.single_node import connect, exchange, run_to_completion
 
@@ -180,7 +180,7 @@ def test_push_message_is_sent_between_replies() -> None:
 @pytest.mark.parametrize("command", [GET, SET, LPUSH])
 def test_request_error_is_a_reply_and_other_errors_close_the_connection(command: bytes) -> None:
     """An error must not propagate to the caller that completes the requests of all clients."""
-    client, damage = Client(), CorruptRecord("a page")
+    client, damage = Client(), OSError("a page")
     for error in (Overloaded("too many"), damage):
         client.start(command)
         client.requests.popleft()[1](error)

@@ -72,7 +72,7 @@ from huton.core.kv.values.expiry import TTL_COMMANDS, ttl_reply
 from huton.core.kv.work import WorkMeter
 from huton.core.replica import CommandSource
 from huton.core.statemachine import StateReader
-from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
+from huton.errors import CommandFailed, CorruptRecord, InvalidRequest, RequestError, command_failed
 
 GET: Final = read_key(get_reply)
 
@@ -304,7 +304,7 @@ async def _execute_queued(session: RedisSession, action: CommandKind | LocalComm
         if isinstance(action, ReadCall) or (not isinstance(action, SetCommand) and is_callable(session, command)):
             return await submit_call(session, command)
         return await _execute_with_operations(session, action, command)
-    except RequestError as error:
+    except (RequestError, CorruptRecord) as error:
         return session.server.error_reply(error)
 
 

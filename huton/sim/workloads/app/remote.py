@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from huton._runtime.eventloop.coroutines import CallbackFuture
-from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.rpc.client_protocol import PendingCalls, Result
 from huton._runtime.rpc.server_protocol import RpcRequestHandler
 from huton.core.access.policy import FULL_ACCESS, Permissions
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientMessage, ClientReply, WriteRequest, decode_client_frame
-from huton.errors import OutcomeUnknown, RequestError
+from huton.errors import OutcomeUnknown
 from huton.sim.option_types import MS, SECOND
 from huton.sim.tcp.rpc_server import RpcServerProcess
 
@@ -56,7 +56,7 @@ class RemoteWriter:
         def start(resume: Callable[[bytes | Exception], None]) -> None:
             done = False
 
-            def finish(result: bytes | RequestError) -> None:
+            def finish(result: Result) -> None:
                 nonlocal done
                 done = True
                 world.call_later(0, lambda: resume(result))
