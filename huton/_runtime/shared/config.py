@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 
 from huton._runtime.node.directory_check import describe_wanted_members
-from huton._runtime.shared.deployments import ON_START, Deployment
+from huton._runtime.shared.deployments import NO_PORT, ON_START, Deployment
 from huton._util.object_url import parse_object_url
 from huton._util.security.tls import Tls, load_tls, source_of
 from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
@@ -24,8 +24,6 @@ from huton._util.system.permissions import effective_user
 from huton._util.version import DATA_VERSION
 from huton.config import Address, Config, DirectoryConfig, restores_on_start
 from huton.errors import ConfigError, WrongCluster
-
-NO_PORT: Final = "no port"
 
 DOWNLOADED: Final = "downloaded"
 """Describes the ``restore`` of a node that has fetched its backup, and now knows only the local copy."""

@@ -24,6 +24,16 @@ LIMITS: Final = ("max_value_bytes", "map_size_bytes", "view_age_max")
 ON_START: Final = "on start"
 """The value of the setting ``restore`` for restore on start. Any other restore happens once, and does not count."""
 
+NO_PORT: Final = "no port"
+"""The value of the setting ``bind`` for a node that does not listen for other nodes."""
+
+CLIENT_SECRETS: Final = ("password", "client_token", "credentials_file")
+MEMBER_SECRETS: Final = ("cluster_key", "cluster_key_file", "tls", "peer_secret")
+
+
+def _find_set(settings: Mapping[str, str], names: Sequence[str]) -> list[str]:
+    return [name for name in names if settings.get(name, "null") != "null"]
+
 
 def find_backup_target(settings: Mapping[str, str]) -> str | None:
     """Return the directory or the URL of the backups in the result of ``describe_settings``, if any."""
@@ -73,13 +83,32 @@ class Deployment:
 
     def extends(self, other: Deployment) -> bool:
         """Return whether this deployment only adds settings to *other*, so that it can serve the programs of both."""
-        changed = self.differences(other)
+        changed, secrets = self.differences(other), CLIENT_SECRETS + MEMBER_SECRETS
+        # Programs need no secret for the directory's socket, so one that passed None for a secret can do with any.
+        fixed = other.given - set(secrets).difference(_find_set(other.settings, secrets))
         return (
             bool(changed)
-            and changed <= self.given - other.given
+            and changed <= self.given - fixed
             and self.data_version >= other.data_version
             and all(float(self.settings[name]) >= float(other.settings[name]) for name in LIMITS if name in changed)
         )
+
+    def find_missing_secret(self, node: Mapping[str, str]) -> str | None:
+        """Return the name of a secret of this deployment, without which a port is open under the settings *node*.
+
+        Another value of a secret does not count, so that it can be rotated. Nor does a secret for members on an
+        ``insecure`` node, because all members of its cluster must begin to require it at about the same time.
+        """
+        has_peer_port, is_insecure = node.get("bind", NO_PORT) != NO_PORT, node.get("insecure") == "true"
+        wanted: list[str] = []
+        if (has_peer_port or _find_set(node, ("http", "resp"))) and (
+            is_insecure or not _find_set(node, CLIENT_SECRETS)
+        ):
+            wanted += CLIENT_SECRETS
+        if has_peer_port and not (is_insecure or _find_set(node, MEMBER_SECRETS)):
+            wanted += MEMBER_SECRETS
+        own = [name for name in _find_set(self.settings, wanted) if name in self.given]
+        return next((name for name in own if not _find_set(node, [name])), None)
 
     def can_continue(self, other: Deployment) -> bool:
         """Return whether this deployment has all settings of *other*, whatever its code and its user."""
@@ -122,6 +151,11 @@ class DeploymentChoice:
             obstacle = (
                 "the remaining programs would end the backups of its restore on start: close them all to end those"
             )
+        if candidates:
+            candidates = [
+                one for one in candidates if not any(each.find_missing_secret(one.settings) for each in programs)
+            ]
+            obstacle = obstacle if candidates else "the remaining programs would open a port that another one secures"
         users = list(filter(running.matches, programs))
         if users:
             candidates = [one for one in candidates if all(map(one.extends, [running, *users]))]

@@ -36,6 +36,8 @@ WEB_WORKER = deployment(http="127.0.0.1:1", view_age_max=20)
 RESTORING, BACKING_UP = deployment(backup_dir="/b", restore="/b"), deployment("new", backup_dir="/b")
 TOO_OLD = attrs.evolve(WEB, installation="older", data_version=DATA_VERSION - 1)
 NEWER = attrs.evolve(WEB, installation="newer", data_version=DATA_VERSION + 1)
+SECURED, SECURED_WEB = deployment(password="p"), deployment("new", http="127.0.0.1:1", password="p")
+WEB_WITHOUT_PASSWORD = deployment(http="127.0.0.1:1", password=None)
 
 
 def first_move(choice: DeploymentChoice, *programs: Deployment) -> tuple[Deployment, int] | None:
@@ -58,6 +60,10 @@ CASES = {
     "explicit default": (SHELL, [deployment(view_age_max=10), deployment(view_age_max=20)], None),
     "code too old for the data": (NEW_WEB, [attrs.evolve(WEB, data_version=DATA_VERSION - 1)], None),
     "other timeout beside a worker": (WEB, [PATIENT_WEB, WORKER], (PATIENT_WEB, SETTLE_S)),
+    "added secret": (WEB, [WEB, SECURED_WEB], (SECURED_WEB, SETTLE_S)),
+    "secret in place of None": (WEB_WITHOUT_PASSWORD, [WEB_WITHOUT_PASSWORD, SECURED_WEB], (SECURED_WEB, SETTLE_S)),
+    "open port beside a secret": (SHELL, [SHELL, SECURED, WEB_WORKER], (SECURED, SETTLE_S)),
+    "removed secret": (SECURED_WEB, [WEB], (WEB, RESTART_GRACE_S)),
     "no programs": (WEB, [], None),
     "higher limit beside the default": (SHELL, [SHELL, WORKER], (WORKER, SETTLE_S)),
     "added setting in older code": (attrs.evolve(SHELL, data_version=DATA_VERSION + 1), [SHELL, WEB], None),
@@ -73,6 +79,26 @@ CASES = {
 def test_node_moves_at_most_once(running: Deployment, programs: list[Deployment], expected: tuple | None) -> None:
     assert first_move(DeploymentChoice(running), *programs) == expected
     assert expected is None or first_move(DeploymentChoice(expected[0]), *programs) is None
+
+
+HTTP, PEER = {"http": "127.0.0.1:1"}, {"bind": "127.0.0.1:2"}
+
+
+@pytest.mark.parametrize(
+    ("node", "program", "missing"),
+    [
+        (HTTP, {"password": "p"}, "password"),
+        (PEER, {"client_token": "t"}, "client_token"),
+        ({"resp": "127.0.0.1:1"}, {"credentials_file": "c"}, "credentials_file"),
+        (PEER, {"peer_secret": "s" * 32}, "peer_secret"),
+        (HTTP | {"password": "p", "insecure": True}, {"password": "p", "client_token": "t"}, "client_token"),
+        ({}, {"password": "p"}, None),
+        (HTTP | {"password": "old"}, {"password": "new", "client_token": "t"}, None),
+        (PEER | {"password": "p", "insecure": True}, {"password": "p", "peer_secret": "s" * 32}, None),
+    ],
+)
+def test_only_a_secret_that_closes_an_open_port_is_missing(node: dict, program: dict, missing: str | None) -> None:
+    assert deployment(**program).find_missing_secret(deployment(**node).settings) == missing
 
 
 def test_equal_deployment_that_arrives_later_does_not_restart_the_wait() -> None:

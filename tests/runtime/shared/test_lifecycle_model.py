@@ -150,6 +150,9 @@ class Directory(RuleBasedStateMachine):
         assert successor.target or not restores_on_start(old.config), "restore on start keeps its backups"
         assert handover.needs_final_backup == (old.target not in (None, successor.target)), "a target gets all writes"
         assert bool(handover.warning) == bool(old.target and not successor.target), "backups never end silently"
+        if any(each.config.client_token for each in self.programs) and not successor.config.client_token:
+            had_open_port = not old.config.client_token and (old.config.http or old.config.resp)
+            assert had_open_port or not (successor.config.http or successor.config.resp), "no handover opens a port"
         self.moves += 1
         assert self.moves <= len(self.programs), "the node does not alternate"
         assert not self.lifecycle.release(has_live_client=False), "clients are away in a handover"

@@ -210,15 +210,14 @@ def test_different_settings_are_logged_as_warnings(
     path: Path, node: huton.sync.Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     """They are not refused, because old and new settings coexist during a rolling deployment."""
-    config = attrs.evolve(shared_config(path), checkpoint_bytes=1 << 20, client_token="secret")
+    config = attrs.evolve(shared_config(path), checkpoint_bytes=1 << 20)
     config = attrs.evolve(config, election_timeout=1)  # This equals the default, 1.0.
     with caplog.at_level("WARNING"), huton.sync.open_node(config) as another:
         assert another.name == node.name
 
     warnings = [record.getMessage() for record in caplog.records]
-    assert [text.split(":")[0] for text in warnings] == ["client_token", "checkpoint_bytes"]
-    assert f"ignoring 1048576, because the shared node in {path} was already started with 8388608" in warnings[1]
-    assert "secret" not in warnings[0]
+    assert [text.split(":")[0] for text in warnings] == ["checkpoint_bytes"]
+    assert f"ignoring 1048576, because the shared node in {path} was already started with 8388608" in warnings[0]
 
 
 def test_shared_open_of_an_exclusively_opened_directory_is_refused(tmp_path: Path) -> None:
