@@ -171,7 +171,7 @@ class KeyValueGrowth:
         rewritten += elements * COPIED_BYTES
         return SIZE_FACTOR * size + elements * ELEMENT_BYTES + created + min(rewritten, 2 * stored)
 
-    def start_trial(self, state: StateReader, page: int, has_memory: Callable[[], bool]) -> KeyValueTrial:
+    def start_trial(self, state: StateReader, page: int, has_memory: Callable[[int], bool]) -> KeyValueTrial:
         return KeyValueTrial(state, page, has_memory)
 
 
@@ -253,7 +253,7 @@ class _Total:
 class KeyValueTrial:
     """The ``Trial`` of the key-value state machine."""
 
-    def __init__(self, state: StateReader, page: int, has_memory: Callable[[], bool]) -> None:
+    def __init__(self, state: StateReader, page: int, has_memory: Callable[[int], bool]) -> None:
         self.size = 0
         self._kept = ScratchState(state)
         self._page = page
@@ -264,18 +264,23 @@ class KeyValueTrial:
         pace(10)
         scratch, is_exempt = ScratchState(self._kept), frees_space(command)
         guard = _Guard(size_max, self._has_memory, CURRENT.check)
+        is_guarded = not is_exempt or self._has_script(command)
         try:
-            if not is_exempt or self._has_script(command):
+            if is_guarded:
                 CURRENT.check, context.changes.on_omitted = guard.check, guard.count
-            result = self._machine.apply(context, command, scratch)
+            result: bytes | None = self._machine.apply(context, command, scratch)
         except MemoryError:
             return False
         except (OSError, StorageError):
             raise
         except Exception:
-            return True  # The command will fail in the log too, and write nothing.
+            result = None
         finally:
             CURRENT.check = guard.outer_check
+        if is_guarded and not self._has_memory(context.work * BYTES_PER_UNIT):
+            return False
+        if result is None:
+            return True  # The command will fail in the log too, and write nothing.
         kept, size = self._kept.changes, self.size + (len(result) if len(result) > SHORT_RESULT_BYTES else 0)
         records = len(kept)
         for key, record in scratch.changes.items():
@@ -302,14 +307,16 @@ class KeyValueTrial:
 class _Guard:
     """Raises ``MemoryError`` in a command whose values exceed *size_max*, or that leaves the process little memory."""
 
-    def __init__(self, size_max: int, has_memory: Callable[[], bool], outer_check: Callable[[], None] | None) -> None:
+    def __init__(
+        self, size_max: int, has_memory: Callable[[int], bool], outer_check: Callable[[], None] | None
+    ) -> None:
         self.outer_check: Final = outer_check
         self._left = size_max
         self._has_memory = has_memory
         self._sizes: dict[tuple[bytes, bytes], int] = {}
 
     def check(self) -> None:
-        if not self._has_memory():
+        if not self._has_memory(0):
             raise MemoryError
         if self.outer_check is not None:
             self.outer_check()

@@ -200,10 +200,12 @@ class Checkpointed:
     """A synced checkpoint covers the log up to ``index``, which may be dropped (rule R11 in docs/internals/disk.md).
 
     With ``trims_log``, the entries beyond the retention limits are dropped at once, instead of with later appends.
+    With ``send_to``, a leader sends the checkpoint to that follower, if it is full and lacks entries up to ``index``.
     """
 
     index: Index
     trims_log: bool = attrs.field(default=False, repr=False)
+    send_to: NodeId | None = attrs.field(default=None, repr=False)
 
 
 @attrs.frozen

@@ -37,6 +37,10 @@ def handle_checkpointed(state: RaftState, now: int, event: Checkpointed) -> None
     state.checkpoint_index = max(state.checkpoint_index, event.index)
     if event.trims_log and state.restoring is None and (upto := _compaction_target(state)) > state.log.base_index:
         _drop_entries(state, upto)
+    if event.send_to is None or (progress := state.progress.get(event.send_to)) is None:
+        return
+    if progress.disk_full and not progress.is_snapshotting and progress.match_index < event.index:
+        send_snapshot(state, event.send_to, progress)
 
 
 def compact(state: RaftState) -> None:

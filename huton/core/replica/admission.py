@@ -9,8 +9,9 @@ claims of the proposals that it has not applied yet.
 3. If a command does not fit, the leader writes a checkpoint, which may free space, and repeats the trial.
 4. The leader appends the proposal without the commands that still do not fit. Their callers get ``StorageFull``.
 
-The room is also limited to what a quorum has reported. Only the leader decides, and the log contains ordinary entries,
-so members of any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
+The room is also limited to what a quorum has reported, and to the address space of every member, because a member that
+runs out of that in a command must stop. Only the leader decides, and the log contains ordinary entries, so members of
+any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from operator import itemgetter
 from typing import Final
 
 import attr
+import attrs
 
 from huton._util.pacing import CURRENT, Computation, Interrupted
 from huton.core.raft import Raft
@@ -38,6 +40,7 @@ from huton.core.replica.sessions.encoding import (
 )
 from huton.core.statemachine import ApplyContext, StateReader
 from huton.core.storage.interface import FreeSpace, PinnedState
+from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import StorageError
 
@@ -52,6 +55,9 @@ UNKNOWN_ENTRY_BYTES: Final = 2 << 30
 
 REPORTED_BYTES: Final = 1 << 20
 """The precision with which members report their room."""
+
+MEMORY_BYTES_MAX: Final = 1 << 40
+"""More address space than this counts as unlimited."""
 
 Proposal = tuple[RequestId, bytes]
 
@@ -141,6 +147,10 @@ class Admission:
         self._capacities: dict[NodeId, int] = {}
         self._quorum_capacity = UNLIMITED
         self._quorums: object = None
+        # The room that each peer's address space leaves for one command, and the least of these.
+        self._memories: dict[NodeId, int] = {}
+        self._least_memory = UNLIMITED
+        self._reported_index = -1
         # The last entry that has added much data, and the unsaved bytes after the last entry.
         self._large_index = self._unsaved = 0
 
@@ -225,27 +235,43 @@ class Admission:
             if self._unsaved > before + REPORTED_BYTES:
                 self._large_index = self._applied.index
 
-    def room_to_report(self) -> int | None:
-        """Return how much more data this member can save, or None if that is unknown."""
-        if self._growth is None:
-            return None
-        try:
-            room = self._own_room(self._free_space(), self._applied.overlay.bytes_total)
-        except (OSError, StorageError):
-            return None
-        return max(0, min(room.data, room.disk)) // REPORTED_BYTES * REPORTED_BYTES
+    def add_room(self, report: StateReport) -> StateReport:
+        """Return *report* with what this member knows about its own room."""
+        if (space := self._measure()) is None:
+            return report
+        room, memory = self._own_room(space, self._applied.overlay.bytes_total), self._free_memory()
+        is_stuck, self._reported_index = self._raft.disk_full and report.applied == self._reported_index, report.applied
+        # A snapshot needs disk space beside the state that it replaces.
+        state_bytes_max = min(space.state + space.state_used, space.disk) - space.reserve // 2
+        return attrs.evolve(
+            report,
+            room=_round(min(room.data, room.disk)),
+            # A stalled member checks its memory itself.
+            memory=None if memory >= MEMORY_BYTES_MAX or self._applied.is_stalled else _round(memory),
+            state_bytes_max=_round(state_bytes_max) if is_stuck else None,
+        )
 
-    def on_report(self, peer: NodeId, applied: int, room: int | None) -> None:
-        """Record the *room* that *peer* had after it had applied the entries up to *applied*."""
-        if self._growth is None or (applied < self._large_index and peer in self._capacities):
+    def on_report(self, peer: NodeId, report: StateReport) -> None:
+        """Record the room that *peer* has reported."""
+        self._memories = {id: size for id, size in self._memories.items() if id in self._raft.peers}
+        self._memories[peer] = UNLIMITED if report.memory is None else report.memory // MEMORY_FACTOR
+        self._least_memory = min(self._memories.values())
+        if (report.applied < self._large_index and peer in self._capacities) or (space := self._measure()) is None:
             return
-        try:
-            stored = self._free_space().state_used + self._applied.overlay.bytes_total
-        except (OSError, StorageError):
-            return
+        stored = space.state_used + self._applied.overlay.bytes_total
         self._capacities = {id: size for id, size in self._capacities.items() if id in self._raft.peers}
-        self._capacities[peer] = UNLIMITED if room is None else stored + room + REPORTED_BYTES
+        self._capacities[peer] = UNLIMITED if report.room is None else stored + report.room + REPORTED_BYTES
         self._quorums = None
+
+    def stores_less_than(self, size: int) -> bool:
+        """Return whether the last checkpoint is known to be smaller than *size*."""
+        return (space := self._measure()) is not None and space.state_used < size
+
+    def _measure(self) -> FreeSpace | None:
+        try:
+            return None if self._growth is None else self._free_space()
+        except (OSError, StorageError):
+            return None
 
     def has_memory_for(self, data: bytes) -> bool:
         """Return whether it is certain that the address space suffices to apply the entry payload *data*."""
@@ -312,7 +338,7 @@ class Admission:
             return 0  # Writing the entry reports the error.
         unsaved = self._applied.overlay.bytes_total
         bound = growth.bound(commands, size, space.state_used + unsaved)
-        room = self._free_memory() // MEMORY_FACTOR
+        room = min(self._free_memory() // MEMORY_FACTOR, self._least_memory)
         if not self._raft.disk_full:  # Otherwise the Raft core accepts only deletes.
             room = min(room, space.state + space.reserve // 4, self._quorum_room(space.state_used))
         room -= 2 * unsaved
@@ -342,8 +368,8 @@ class Admission:
             page=space.page,
         )
 
-    def _has_memory(self) -> bool:
-        return self._free_memory() > 0
+    def _has_memory(self, allocated: int) -> bool:
+        return self._free_memory() > 0 and allocated // MEMORY_FACTOR <= self._least_memory
 
     def _start_trial(self, growth: Growth) -> None:
         """Try the held proposals at once, or start ``trial`` if that takes long."""
@@ -351,7 +377,7 @@ class Admission:
         entries = [decode_commands(data) or [] for _, data in self.held]
         space, unsaved = self._free_space(), applied.overlay.bytes_total
         room = self._own_room(space, 2 * unsaved)
-        room.data = min(room.data, self._quorum_room(space.state_used + unsaved))
+        room.data = min(room.data, self._quorum_room(space.state_used + unsaved), self._least_memory)
         try_all = partial(self._try_all, growth, entries, room)
         try:
             if pacer is not None:
@@ -425,6 +451,10 @@ class Admission:
             self._claims[id] = verdict.claim
             self._claimed += verdict.claim
             admitted.append((id, data))
+
+
+def _round(size: int) -> int:
+    return max(0, size) // REPORTED_BYTES * REPORTED_BYTES
 
 
 def _commands_in(data: bytes) -> list[bytes]:

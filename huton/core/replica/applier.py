@@ -177,16 +177,7 @@ class AppliedState:
     @property
     def may_sweep_while_stalled(self) -> bool:
         """Whether a stalled state has memory for the removal of cleared keys, which may be what ends the stall."""
-        return self.is_stalled and self.overlay.bytes_active < self._size_max
-
-    @property
-    def would_checkpoint_shrink(self) -> bool:
-        """Whether the entries after the stalled checkpoint have removed more of it than they have added."""
-        if not self.replay.size or self.paused is not None:
-            return False
-        # Cached results count as removed, because the next write of their session acknowledges them.
-        results = sum([len(record or b"") for _, record in self._sealed_records])
-        return self.overlay.bytes_replaced + results > self.overlay.bytes_active
+        return self.is_stalled and self.overlay.bytes_total < 2 * STALLED_BYTES_MAX
 
     @property
     def fill_ratio(self) -> float:

@@ -23,7 +23,7 @@ Neither commands nor checkpoints use the end of the reserve, the *floor*. It is 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import attr
@@ -34,7 +34,9 @@ from huton.core.raft.events import DiskSpaceChanged, PersistDeferred, Persisted
 from huton.core.raft.types import COMMAND, Index
 from huton.core.replica.comparison.scan import SCAN_ENTRY
 from huton.core.replica.driver_interface import Checkpoint, CheckpointPersisted, SnapshotPersisted
+from huton.core.statemachine import StateReader
 from huton.core.storage.interface import FreeSpace, LiveState, SnapshotWriter
+from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX, stored_key_bytes
 
 RECORD_OVERHEAD_BYTES: Final = 100
 """An upper bound on the bytes that a record needs in addition to its data."""
@@ -43,6 +45,12 @@ UNLIMITED: Final = 1 << 62
 
 WRITE_OVERHEAD_PAGES: Final = 32
 """The pages that any write needs in addition to its records: inner tree pages and the free list."""
+
+RANGE_PAGES: Final = 3
+"""The copied pages that the deletion of adjacent keys leaves: one at each end, and an inner page."""
+
+FREE_LIST_ENTRY_BYTES: Final = 32
+"""The space to list one freed page, including the copies that are made while the list grows."""
 
 FLOOR_PAGES: Final = 1024
 """The size of the floor, unless that is more than a quarter of the reserve."""
@@ -357,6 +365,41 @@ def checkpoint_fits(effect: Checkpoint, free_space: FreeSpace) -> bool:
     added = sum([_size_in_pages(size, page) for size in effect.changes.sizes()])
     copied = min(free_space.state_used, len(effect.changes) * page) + WRITE_OVERHEAD_PAGES * page
     return added + copied <= free_space.disk - floor_bytes(free_space)
+
+
+def fits_by_deletions(effect: Checkpoint, free_space: FreeSpace, stored: StateReader) -> bool:
+    """Like ``checkpoint_fits``, but slower and closer for deletions, which this looks up in the *stored* state.
+
+    Deleting a key that was never stored is free. Deleting adjacent keys empties their pages one after the other, and
+    the write reuses those copies, so only the ends of such a range count. The list of the freed pages takes space too.
+    """
+    page = free_space.page
+    left = free_space.disk - floor_bytes(free_space) - WRITE_OVERHEAD_PAGES * page
+    left -= FREE_LIST_ENTRY_BYTES * free_space.state_used // page
+    copied = 0
+    records: Iterator[tuple[bytes, bytes]] = iter(())
+    following: bytes | None = b""  # The first stored key after the previous deletion.
+    for key, value in effect.changes:
+        is_long = len(key) > PLAIN_KEY_BYTES_MAX
+        if value is not None:
+            left -= _size_in_pages((stored_key_bytes(key) if is_long else len(key)) + len(value), page)
+            copied += page
+        elif following is not None:
+            is_adjacent = key == following and not is_long
+            if key > following:
+                records = stored.scan(key, None)
+                following = _next_key(records)
+            if key == following:
+                copied += 0 if is_adjacent else RANGE_PAGES * page
+                following = _next_key(records)
+        if min(copied, free_space.state_used) > left:
+            return False
+    return left >= 0
+
+
+def _next_key(records: Iterator[tuple[bytes, bytes]]) -> bytes | None:
+    record = next(records, None)
+    return None if record is None else record[0]
 
 
 def _next_checkpoint_limits(free_space: FreeSpace) -> tuple[int, int]:

@@ -145,8 +145,11 @@ class Growth(Protocol):
         """Return the command that gives up the work of the maintenance *command*, and frees its space."""
         ...
 
-    def start_trial(self, state: StateReader, page: int, has_memory: Callable[[], bool]) -> Trial:
-        """Return a trial on *state*, whose storage has the page size *page*."""
+    def start_trial(self, state: StateReader, page: int, has_memory: Callable[[int], bool]) -> Trial:
+        """Return a trial on *state*, whose storage has the page size *page*.
+
+        *has_memory* returns whether the members can run a command that allocates up to the given number of bytes.
+        """
         ...
 
 

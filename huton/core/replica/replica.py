@@ -186,7 +186,7 @@ class Replica:
         )
         self.watchers.subscriber_counter = self._subscriber_counter
         self.comparison: Final = Comparison(config, self.raft, applied, self._requests.reachable)
-        self.comparison.room_to_report = self.admission.room_to_report
+        self.comparison.add_room = self.admission.add_room
         self.autopilot: Final = Autopilot(config.autopilot, self.raft, self.comparison, self._requests.reachable, epoch)
         self.shipped: tuple[NodeId, str] | None = None
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.
@@ -383,9 +383,17 @@ class Replica:
             self.autopilot.on_approved(sender, message)
         elif type(message) is StateReport:
             self.comparison.on_report(now, sender, message, self._effects)
-            self.admission.on_report(sender, message.applied, message.room)
+            self.admission.on_report(sender, message)
+            if message.state_bytes_max is not None and self._requests.is_leader and message.applied < self.raft.applied:
+                self._relieve(now, sender, message.state_bytes_max)
         elif type(message) is ShippedNotice:
             self.shipped = (sender, message.name)
+
+    def _relieve(self, now: int, follower: NodeId, state_bytes_max: int) -> None:
+        """Send a full *follower* a snapshot that it has room for. It cannot reach the deletes behind other writes."""
+        if self.admission.stores_less_than(state_bytes_max) and self.comparison.may_give_state(follower):
+            self._step_raft(now, core_events.Checkpointed(self.raft.checkpoint_index, send_to=follower))
+        self.request_checkpoint()
 
     def _handle_event(self, now: int, event: Event) -> None:
         """Process an *event* that ``step`` has no fast path for."""
@@ -655,13 +663,13 @@ class Replica:
         self._apply_deferred(now)
 
     def _on_checkpoint_deferred(self, now: int, event: CheckpointDeferred) -> None:
-        """Go on applying, and replace the checkpoint if the latest changes make it smaller."""
+        """Go on applying, and replace the checkpoint with one that includes the latest changes, such as deletes."""
         applied = self._applied
         if event.snapshot != applied.checkpointing:
             return
         applied.is_stalled = True
         self._apply_deferred(now)
-        if now >= self._reseal_at and not self.raft.is_restoring and applied.would_checkpoint_shrink:
+        if now >= self._reseal_at and applied.replay.size and not (self.raft.is_restoring or self.is_applying):
             self._reseal_at = now + RESEAL_INTERVAL_NS
             self._effects.append(applied.start_checkpoint(self.raft.log))
 

@@ -146,13 +146,6 @@ class Overlay:
         return self._active.size + (0 if self._sealed is None else self._sealed.size)
 
     @property
-    def bytes_replaced(self) -> int:
-        """The part of ``bytes_total`` that is sealed and has changed again since. This visits all later changes."""
-        sealed = self._sealed_changes
-        keys = sealed.keys() & self._active_changes.keys()
-        return sum([len(key) + ENTRY_OVERHEAD_BYTES + len(sealed[key] or b"") for key in keys])
-
-    @property
     def changes_active(self) -> int:
         """The number of keys that have changed since the latest checkpoint began (with ``seal``)."""
         return len(self._active.changes)
@@ -233,11 +226,10 @@ class Overlay:
     def reseal(self) -> Mapping[bytes, bytes | None]:
         """Like ``seal`` while a checkpoint is not durable yet: the result includes that checkpoint's changes."""
         # Views and the earlier checkpoint may still read the old generations.
-        merged = _Generation()
-        merged.changes, merged.size = (
-            self._sealed_changes | self._active_changes,
-            self.bytes_total - self.bytes_replaced,
-        )
+        merged, sealed = _Generation(), self._sealed_changes
+        keys = sealed.keys() & self._active_changes.keys()
+        replaced = sum([len(key) + ENTRY_OVERHEAD_BYTES + len(sealed[key] or b"") for key in keys])
+        merged.changes, merged.size = sealed | self._active_changes, self.bytes_total - replaced
         self._sealed, self._sealed_changes = merged, merged.changes
         self._active = _Generation()
         self._active_changes = self._active.changes

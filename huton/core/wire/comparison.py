@@ -34,6 +34,8 @@ class StateReport:
         wants_scan: asks the leader for an entry after ``applied`` that starts a scan.
         is_copy: whether the sender's state comes from a snapshot, and no scan has confirmed it yet.
         room: how many more bytes of data the sender can save, if it knows; see ``huton.core.replica.admission``.
+        memory: the address space that the sender has left for a command, if that is limited.
+        state_bytes_max: if the sender is full and applies nothing, the size of a state that would give it space again.
     """
 
     applied: int
@@ -44,3 +46,5 @@ class StateReport:
     wants_scan: bool
     is_copy: bool = False
     room: int | None = None
+    memory: int | None = None
+    state_bytes_max: int | None = None

@@ -74,7 +74,7 @@ def test_entries_write_no_more_than_their_trial_and_their_bound(entries: list[li
     harness = MachineHarness(DATA_VERSION)
     for entry in entries:
         commands, stored = list(map(encode_command, entry)), harness.state.bytes_total
-        trial = GROWTH.start_trial(harness.state, PAGE, lambda: True)
+        trial = GROWTH.start_trial(harness.state, PAGE, lambda _: True)
         for number, command in enumerate(commands, harness.index + 1):
             assert trial.run(context(number), command, 1 << 40, lambda *_: True)
         assert harness.state.bytes_total == stored
@@ -103,7 +103,7 @@ def test_deletes_have_no_bound_and_are_never_refused() -> None:
     harness = MachineHarness(DATA_VERSION)
     harness.apply(Set(b"b", b"k", bytes(MIB)))
     assert GROWTH.bound([delete], len(delete), MIB) == 0
-    assert GROWTH.start_trial(harness.state, PAGE, lambda: False).run(context(), delete, 0, lambda *_: False)
+    assert GROWTH.start_trial(harness.state, PAGE, lambda _: False).run(context(), delete, 0, lambda *_: False)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_renewals_and_releases_of_locks_need_no_room(command: Command) -> None:
 
 
 def test_a_value_that_is_written_repeatedly_counts_once() -> None:
-    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda: True)
+    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda _: True)
     command = encode_command(script("for i = 1, 40 do redis.call('SETBIT', 'k', 8 * 2^20 + i, 1) end"))
     for number in range(2):
         assert trial.run(context(1000 + number), command, 2 * MIB, lambda size, _: size < 2 * MIB)
@@ -125,7 +125,7 @@ def test_a_value_that_is_written_repeatedly_counts_once() -> None:
 
 def test_a_trial_stops_a_command_long_before_it_fills_the_memory() -> None:
     writes = tuple([Overwrite(b"b", b"%d" % number, 7 * MIB, b"x", 8 * MIB) for number in range(200)])
-    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda: True)
+    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda _: True)
     command = encode_command(TransactionCommand((), writes))
     assert not trial.run(context(), command, MIB, lambda *_: pytest.fail("the command has run to its end"))
     assert trial.size == 0
@@ -133,6 +133,6 @@ def test_a_trial_stops_a_command_long_before_it_fills_the_memory() -> None:
 
 @pytest.mark.parametrize("only_frees", [False, True])
 def test_a_script_that_exhausts_the_address_space_is_refused(only_frees: bool) -> None:
-    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda: False)
+    trial = GROWTH.start_trial(MachineHarness(DATA_VERSION).state, PAGE, lambda _: False)
     command = encode_command(script("pcall(string.rep, 'x', 2^20)", only_frees=only_frees))
     assert not trial.run(context(), command, 1 << 40, lambda *_: True)

@@ -152,6 +152,11 @@ class Cluster:
                 self.answers.setdefault((name, effect.id), []).append(effect)
             elif isinstance(effect, Checkpoint):
                 self.checkpoints[name].append(effect)
+            else:
+                self.on_effect(name, effect)
+
+    def on_effect(self, name: NodeId, effect: object) -> None:
+        """Execute an effect that only a subclass needs."""
 
     def finish_checkpoint(self, name: NodeId) -> None:
         """Complete the oldest pending checkpoint of *name*."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from random import Random
 from typing import Any
 
 import attrs
@@ -19,9 +20,11 @@ from huton.core.kv.keyspace import count_keys, get_record
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.scripts.operation import ScriptCall
-from huton.core.raft.events import DiskSpaceChanged, TransferLeadership
+from huton.core.raft.effects import PersistSnapshot, SendSnapshot
+from huton.core.raft.events import DiskSpaceChanged, SnapshotReceived, SnapshotSent, TransferLeadership
 from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId
 from huton.core.replica import ApplySlice, CheckpointDeferred, LocalReadReady, Replica, ReplicaConfig, Submit, applier
+from huton.core.replica.driver_interface import SnapshotPersisted
 from huton.core.storage.interface import FreeSpace
 from huton.errors import StorageFull
 from tests.core.kv.indexes.rows import wide_index
@@ -57,6 +60,8 @@ class QuotaCluster(Cluster):
     def __init__(self, *quotas: int) -> None:
         self.stored: dict[NodeId, DictState] = {}
         self.quotas: dict[NodeId, int] = {}
+        self.memories: dict[NodeId, int] = {}
+        self.snapshots: list[dict[bytes, bytes]] = []
         self._last_id = 0
         super().__init__(3)
         leader = self.elect()
@@ -83,8 +88,24 @@ class QuotaCluster(Cluster):
             epoch=1,
             frees_space=frees_space,
         )
-        replica.admission.enable(KeyValueGrowth(replica.state), partial(self._free_space, name), lambda: 1 << 60)
+        growth = KeyValueGrowth(replica.state)
+        replica.admission.enable(growth, partial(self._free_space, name), lambda: self.memories.get(name, 1 << 60))
         return replica
+
+    def on_effect(self, name: NodeId, effect: object) -> None:
+        if isinstance(effect, SendSnapshot):
+            self.snapshots.append(dict(self.stored[name].items))
+            assert size_of(self.snapshots[-1]) <= self.quotas[effect.to], "a member gets only a snapshot that fits"
+            snapshot = self.checkpoints[name][self.done[name] - 1].snapshot
+            self.queue.append((effect.to, SnapshotReceived(name, effect.term, snapshot, len(self.snapshots))))
+            self.queue.append((name, SnapshotSent(effect.to, effect.term, True)))
+        elif isinstance(effect, PersistSnapshot):
+            self.stored[name], self.done[name] = (
+                DictState(self.snapshots[effect.source - 1]),
+                len(self.checkpoints[name]),
+            )
+            self.queue.append((name, SnapshotPersisted(effect.seq, self.stored[name])))
+            self.queue.append((name, DiskSpaceChanged(has_space=True)))
 
     def _free_space(self, name: NodeId) -> FreeSpace:
         used = size_of(self.stored[name].items)
@@ -194,6 +215,50 @@ def test_a_member_without_room_serves_reads_and_recovers_by_deletes(delete: Comm
     saved = {key: value for key, value in cluster.stored[small].items.items() if key.startswith(b"\0s")}
     assert len(saved) == 3  # The replacement has the sessions of the checkpoint that did not fit.
     assert list(cluster.nodes[small].state.scan(b"", None)) == list(cluster.nodes[leader].state.scan(b"", None))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_full_member_recovers_by_deletes_of_any_size(seed: int) -> None:
+    """The deleted keys may be old or unsaved, and other writes may come between the deletes."""
+    random, cluster = Random(seed), QuotaCluster(10 * ROOM, 10 * ROOM, 3 * MIB)
+    leader, _, small = cluster.order
+    size = random.choice([2_000, 20_000])
+    keys = [f"k{number}" for number in range(2 * MIB // size)]
+    cluster.write(leader, SetMany(b"b", tuple([(key.encode(), bytes(size)) for key in keys])))
+    cluster.settle()
+    cluster.write(leader, setbit("large"))
+    cluster.settle()
+    assert cluster.nodes[small].raft.disk_full
+
+    random.shuffle(keys)
+    keys.insert(random.randrange(len(keys)), "large" if seed % 4 == 3 else "absent")
+    while keys:
+        if seed % 2:
+            cluster.write(leader, Set(b"b", b"other", b""))
+        count = random.choice([1, 10, 100])
+        cluster.write(leader, call("DEL", *keys[:count]))
+        cluster.deliver()
+        del keys[:count]
+    for _ in range(4):
+        cluster.settle()
+
+    assert not cluster.nodes[small].raft.disk_full
+    assert cluster.serves_reads(small)
+    assert list(cluster.nodes[small].state.scan(b"\1", None)) == list(cluster.nodes[leader].state.scan(b"\1", None))
+    assert len(cluster.snapshots) == seed % 2
+
+
+@pytest.mark.parametrize(
+    "command",
+    [script(6), ScriptCall(b"b", (b"EVAL", b"for i = 1, 20 do string.rep('x', 2e6) end error()", b"0"))],
+    ids=["stored", "only allocated"],
+)
+def test_every_member_must_have_the_address_space_for_a_command(command: Command) -> None:
+    cluster = QuotaCluster(10 * ROOM, 10 * ROOM, 10 * ROOM)
+    leader, _, small = cluster.order
+    cluster.memories[small] = 3 * ROOM
+    cluster.settle()
+    assert cluster.outcomes(cluster.write(leader, command) + cluster.write(leader, script(1))) == [False, True]
 
 
 def test_the_memory_of_a_member_without_room_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ import attrs
 import pytest
 import trio
 
-from huton._api.node import Node
+from huton._api.node import Node, make_server_context
 from huton._api.open import open_node
 from huton._lmdb.state import state_headroom
 from huton._runtime.node.system import system_env
@@ -25,6 +25,7 @@ from huton.core.storage.interface import FreeSpace, Storage
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.runtime.node.clocks import HOUR, Machine
 from tests.runtime.node.cluster import local_cluster, single_node_config
+from tests.server.harness import in_thread, open_servers
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -107,6 +108,25 @@ async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
         cluster.configs[small] = attrs.evolve(cluster.configs[small], map_size_bytes=64 * MIB)
         await cluster.start(small)
         await until(lambda: cluster.node(small).bucket("b").count_local() == 400, "an equal copy")
+
+
+@pytest.mark.slow
+async def test_follower_with_full_quota_recovers_by_deletes_behind_other_writes(tmp_path: Path) -> None:
+    """The leader still has all the entries that the follower refuses."""
+    async with local_cluster(tmp_path, start=False, checkpoint_bytes=200_000) as cluster:
+        cluster.configs["n3"] = attrs.evolve(cluster.configs["n3"], map_size_bytes=3 * MIB)
+        await cluster.start()
+        await cluster.ready()
+        bucket, small = cluster.node("n1").bucket("b"), cluster.node("n3").bucket("b")
+        for number in range(400):
+            await until(partial(bucket.set, b"%06d" % number, VALUE), "a leader with space", ignoring=NO_SPACE)
+        assert small.count_local() < 400
+
+        for number in range(1, 400):
+            await bucket.delete(b"%06d" % number)
+        await bucket.set(b"last", VALUE)
+        await until(lambda: small.get_local(b"last") == VALUE, "the follower to catch up")
+        assert small.count_local() == 2
 
 
 @pytest.mark.slow
@@ -346,3 +366,31 @@ async def test_node_recovers_when_another_program_frees_disk_space(small_disk: P
         ballast.unlink()
         await until(lambda: bucket.set(b"k", b"written"), "free space", ignoring=NO_SPACE)
         assert await bucket.get(b"k") == b"written"
+
+
+@pytest.mark.slow
+async def test_member_whose_checkpoint_does_not_fit_recovers_by_many_deletes(small_disk: Path) -> None:
+    """Copies of all the pages with deleted keys would not fit."""
+    (small_disk / "n3").mkdir()
+    (small_disk.parent / "n3").symlink_to(small_disk / "n3")
+    async with open_servers(small_disk.parent, 3, disk_reserve_bytes=4 * MIB, **QUOTA) as servers:
+        small, keys = servers.cluster.node("n3"), [b"%06d" % number for number in range(12_000)]
+        if await servers.cluster.leader() == "n3":
+            await small.transfer_leadership("n1")
+        for start in range(0, len(keys), 200):
+            await servers.node.bucket("0").set_many(dict.fromkeys(keys[start : start + 200], bytes(1000)))
+        await until(lambda: small.bucket("0").count_local() == len(keys), "the follower to catch up")
+        (small_disk / "ballast").write_bytes(bytes(os.statvfs(small_disk).f_bavail * 4096 - 10 * MIB))
+
+        async def is_full() -> bool:
+            return (await servers.node.report())["n3"].full
+
+        with servers.redis() as client:
+            await in_thread(lambda: client.eval("for i = 1, 3 do redis.call('SETBIT', 's' .. i, 4e7, 1) end", 0))
+            await until(is_full, "a checkpoint that does not fit")
+            for start in range(0, len(keys), 100):
+                await in_thread(partial(client.delete, *keys[start : start + 100]))
+            await in_thread(partial(client.delete, "s1", "s2", "s3"))
+        await until(lambda: make_server_context(small).backend.state().bytes_total < MIB, "a checkpoint")
+        await small.bucket("0").set("again", VALUE)
+        await until(lambda: small.bucket("0").get_local("again") == VALUE, "the follower to catch up")

@@ -62,7 +62,7 @@ class Comparison:
         self.is_outvoted = self.is_disputed = False
         self.rivals: tuple[NodeId, ...] = ()
         self.scans: dict[NodeId, ScanResult] = {}
-        self.room_to_report: Callable[[], int | None] | None = None
+        self.add_room: Callable[[StateReport], StateReport] | None = None
         # The rivals in the last ``DisputeChanged``, or None if the disk may say something else.
         self._stored_rivals: tuple[NodeId, ...] | None = ()
         # Whether the current report of a rival shows the difference.
@@ -144,7 +144,7 @@ class Comparison:
                 self._reports.pop(peer, None)
         self.scans = {node: scan for node, scan in self.scans.items() if node == self._me or node in self._raft.peers}
 
-    def _own_report(self, room: int | None = None) -> StateReport:
+    def _own_report(self) -> StateReport:
         applied = self._applied
         return StateReport(
             applied=applied.index,
@@ -154,11 +154,10 @@ class Comparison:
             is_scanning=self._scan is not None,
             wants_scan=self._wants_scan,
             is_copy=applied.is_copy,
-            room=room,
         )
 
     def _send_report(self, now: int, out: list[Effect]) -> None:
-        report = self._own_report(self.room_to_report() if self.room_to_report and self._raft.peers else None)
+        report = self.add_room(self._own_report()) if self.add_room and self._raft.peers else self._own_report()
         if self._applied.revisions.version >= COMPARISON_SINCE and (report != self._sent or now >= self._repeat_at):
             self._sent, self._repeat_at = report, now + REPEAT_INTERVALS * self._interval_ns
             out.extend([Send(peer, report) for peer in self._raft.peers if peer in self._reachable])
