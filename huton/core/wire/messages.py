@@ -159,7 +159,7 @@ def _state_report_in_range(message: StateReport) -> bool:
         counts, values = counts | index, values | value
     if message.scan is not None:
         counts |= message.scan.index | message.scan.records
-    if not _fit_number_bits(message.room or 0):
+    if not _fit_number_bits((message.room or 0) | (message.memory or 0) | (message.state_bytes_max or 0)):
         return False
     return _fit_count_bits(counts) and 0 <= values <= HASH_MASK
 

@@ -500,6 +500,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             wants_scan=True,
             room=7,
             memory=8,
+            state_bytes_max=9,
         ),
         18,
         {
@@ -512,7 +513,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             "is_copy": False,
             "room": 7,
             "memory": 8,
-            "state_bytes_max": None,
+            "state_bytes_max": 9,
         },
     ),
     (TimeoutNow(term=Term(1)), 11, {"term": 1}),
