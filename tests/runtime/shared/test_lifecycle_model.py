@@ -171,6 +171,11 @@ class Directory(RuleBasedStateMachine):
     def deploy_without_backups(self, stays):
         self.deploy(self.switches & {"backups", "restore", "directory"}, stays, seconds=30)
 
+    @rule(others=st.sets(st.sampled_from(["backups", "release"])))
+    def deploy_a_port_beside_a_secret(self, others):
+        self.deploy(self.switches ^ {"token"}, stays=1, seconds=1)
+        self.deploy({"token", "http", *others}, stays=2, seconds=30)
+
     @rule(
         changes=st.sets(st.sampled_from(SWITCHES), max_size=2),
         stays=st.sampled_from([1, 2, 3]),
