@@ -107,8 +107,10 @@ class View:
     ) -> BucketView | CodedBucketView[Any, Any]:
         """Return the bucket *name* in this view; the arguments are those of ``Node.bucket``."""
         if codec is None and type is None and key_type is None:
-            return BucketView(_ViewReader(self), check_bucket_name(name))
-        return CodedBucketView(_ViewReader(self), check_bucket_name(name), make_coder(codec, type, key_type))
+            return BucketView(_ViewReader(self), check_bucket_name(name), snapshot=self._snapshot)
+        return CodedBucketView(
+            _ViewReader(self), check_bucket_name(name), make_coder(codec, type, key_type), self._snapshot
+        )
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""

@@ -247,9 +247,15 @@ class Snapshot(Reader, Protocol):
 
     Attributes:
         revision: the revision of the last write in the snapshot. Set by ``open``.
+        is_remote: whether another process holds the snapshot.
     """
 
     revision: int
+    is_remote: bool
+
+    def try_current(self, query: Query[R]) -> R | Declined:
+        """If the snapshot is open, try a direct read of the node's state at ``revision`` or later. Thread-safe."""
+        ...
 
     def open(self) -> None:
         """Capture the node's current state. Raises the errors of ``Node.view_local``."""

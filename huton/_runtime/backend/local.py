@@ -146,7 +146,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         return JobWaiter(self.replica, name)
 
     def new_snapshot(self) -> _LocalSnapshot:
-        return _LocalSnapshot(self._node)
+        return _LocalSnapshot(self._node, self)
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
         return stream_backup(self._node, local=local, on_start=self.on_backup)
@@ -276,9 +276,12 @@ class LocalBackend(InProcessBackend):
 class _LocalSnapshot:
     """Holds the point-in-time state that a ``View`` reads from *node*, a node in this process."""
 
-    def __init__(self, node: LocalNodeProtocol) -> None:
+    is_remote = False
+
+    def __init__(self, node: LocalNodeProtocol, backend: InProcessBackend) -> None:
         self.revision = 0
         self._node = node
+        self._backend = backend
         self._snapshot: ReadSnapshot | None = None
         self._token: trio.lowlevel.TrioToken | None = None
 
@@ -294,6 +297,11 @@ class _LocalSnapshot:
     def query_local(self, query: Query[R]) -> R:
         assert self._snapshot is not None, "the snapshot was opened"
         return query.evaluate(ReadContext(self._snapshot.state(), self._snapshot.cluster_time))
+
+    def try_current(self, query: Query[R]) -> R | Declined:
+        if self._snapshot is None or not self._snapshot.is_open or not isinstance(self._backend, LocalBackend):
+            return DECLINED
+        return self._backend.try_query(query, self.revision)
 
     def close(self, error: Exception | None = None) -> None:
         if self._snapshot is not None:

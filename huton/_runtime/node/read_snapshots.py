@@ -51,6 +51,11 @@ class ReadSnapshot:
         self._on_renew = on_renew
         self._error: Exception | None = None
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the snapshot has neither expired nor been closed. Any thread may ask."""
+        return self._error is None
+
     def state(self) -> StateReader:
         """Return a reader for the snapshot.
 

@@ -9,8 +9,9 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from random import Random
 from threading import Event
 from unittest.mock import Mock, patch
 
@@ -23,6 +24,7 @@ import huton.aio
 import huton.sync
 from huton._api.bridge.write_behind import BackgroundSets
 from huton._lmdb.map import GrowingMap
+from huton._runtime.backend.remote import views
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.client_protocol import PendingCalls
@@ -231,3 +233,60 @@ def test_small_queries_run_in_the_caller_on_each_runtime(tmp_path: Path) -> None
         wait_until(lambda: trio.run(is_direct_on_trio), "direct reads on trio")
     with pytest.raises(huton.Closed):
         len(bucket)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shared", [True, False])
+def test_view_reads_only_unchanged_values_directly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared: bool
+) -> None:
+    """Whatever is written later, a view returns the values from its opening."""
+
+    def contents(bucket: huton.sync.Bucket | huton.BucketView) -> list[object]:
+        found: list[object] = []
+        for key in keys:
+            try:
+                found.append(bucket.get(key))
+            except huton.WrongType:
+                found.append("a collection")
+        return found
+
+    def needs_no_request() -> bool:
+        with node.view() as view, patch.object(huton.BucketView, "_query", return_value=None):
+            return view.bucket("b").get("a") == b"1"
+
+    monkeypatch.setattr(views, "DIRECT_NS", 1 << 60)
+    random, keys = Random(1), "abcd"
+    with huton.sync.open(tmp_path, shared=shared, request_timeout=DEADLINE_S, view_age_max=DEADLINE_S) as node:
+        bucket, opened = node.bucket("b"), []
+        writes = [
+            *[lambda key: bucket.set(key, b"%d" % random.randrange(3), ttl=random.choice([None, DEADLINE_S]))] * 4,
+            bucket.increment,
+            bucket.delete,
+            lambda key: bucket.expire(key, 0),
+            lambda key: bucket.as_set(key).add(b"member"),
+            lambda _: bucket.clear(),
+        ]
+        for _ in range(60):
+            with suppress(huton.WrongType):
+                random.choice(writes)(random.choice(keys))
+            opened.append((node.view(), contents(bucket)))
+            for view, expected in opened:
+                assert contents(view.bucket("b")) == expected
+            if len(opened) > 3:
+                opened.pop(0)[0].close()
+        bucket.set("a", b"1")
+        wait_until(needs_no_request, "a direct read in a view")
+        with node.view() as view:
+            shown = view.bucket("b")
+        with pytest.raises(huton.Closed):
+            shown.get("a")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shared", [True, False])
+def test_view_that_reads_directly_still_expires(tmp_path: Path, shared: bool) -> None:
+    with huton.sync.open(tmp_path, shared=shared, request_timeout=DEADLINE_S, view_age_max=0.05) as node:
+        node.bucket("b").set("a", b"1")
+        with node.view() as view, pytest.raises(huton.ViewExpired, match=r"0\.05 seconds"):
+            wait_until(lambda: view.bucket("b").get("a") != b"1", "ViewExpired")

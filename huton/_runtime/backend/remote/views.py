@@ -10,14 +10,21 @@ import trio
 
 from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.eventloop.thread_guard import Closed
+from huton._runtime.node.system import system_clock
+from huton._util.declined import DECLINED, Declined
 from huton.core.kv.queries import Query, encode_query
 from huton.errors import HutonError, NoLeader, NotShared, ViewExpired
 
 R = TypeVar("R")
 
+DIRECT_NS: int = 2_000_000
+"""For this long after a reply, a view may read directly. Only a request shows that it has expired or was lost."""
+
 
 class RpcSnapshot:
     """The state that a ``View`` reads, held by a node in another process until the connection to that node ends."""
+
+    is_remote = True
 
     def __init__(self, connection: RpcConnection) -> None:
         self.revision = 0
@@ -25,6 +32,7 @@ class RpcSnapshot:
         self._guard = connection.client.guard
         self._handle = connection.new_handle()
         self._is_open = False
+        self._now, self._replied_at = system_clock().now, 0
         self._error: Exception | None = None
 
     def open(self) -> None:
@@ -32,7 +40,7 @@ class RpcSnapshot:
         if since is not None and (mapped_reader := self._connection.mapped_reader) is not None:
             since = max(since, mapped_reader.revision)
         self.revision = msgspec.msgpack.decode(self._connection.call_blocking("view", self._handle, since), type=int)
-        self._is_open = True
+        self._is_open, self._replied_at = True, self._now()
 
     def state(self) -> NoReturn:
         raise NotShared("the raw state is available only in the node's own process: read through buckets instead")
@@ -42,7 +50,13 @@ class RpcSnapshot:
         if self._error is not None:
             raise self._error.with_traceback(None)
         reply = self._connection.call_blocking("look", self._handle, encode_query(query))
+        self._replied_at = self._now()
         return query.decode_result(reply)
+
+    def try_current(self, query: Query[R]) -> R | Declined:
+        reader = self._connection.mapped_reader
+        is_usable = self._error is None and self._guard.is_open and self._now() < self._replied_at + DIRECT_NS
+        return reader.try_query(query, self.revision) if is_usable and reader is not None else DECLINED
 
     def close(self, error: Exception | None = None) -> None:
         if self._error is None:
