@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from typing import Final
 from uuid import UUID
@@ -19,7 +20,7 @@ from huton._util.tuples import ESCAPE, Part, pack, unpack
 from huton.cli.client.http_client import KeyValuePair, NodeClient
 from huton.errors import InvalidRequest
 
-_ESCAPED_BYTE: Final = re.compile(rb"\\x([0-9a-f]{2})")
+_ESCAPED_BYTE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})")
 
 
 def escape_bytes(data: bytes) -> str:
@@ -35,19 +36,23 @@ def escape_bytes(data: bytes) -> str:
 
 @attrs.frozen
 class KeyText:
-    """Converts between keys and their text. With *is_tuple*, the text of a key is a JSON array."""
+    """Converts between keys and their text.
 
-    is_tuple: bool
+    Attributes:
+        is_tuple: the text of a key is a JSON array.
+        is_escaped: an argument has the escapes that ``format`` prints. By default, its backslashes are literal.
+    """
+
+    is_tuple: bool = False
+    is_escaped: bool = False
 
     def parse(self, text: str) -> bytes:
-        """Return the key or prefix that the argument *text* names.
-
-        Only the exact spelling that ``format`` prints has escapes, so any other backslash is literal.
-        """
+        """Return the key or prefix that the argument *text* names."""
         if self.is_tuple:
             return parse_tuple(text) if text else b""
-        unescaped = _ESCAPED_BYTE.sub(lambda match: bytes([int(match[1], 16)]), text.encode(errors="replace"))
-        return unescaped if "\\" in text and escape_bytes(unescaped) == text else encode_argument(text)
+        if self.is_escaped:
+            return _ESCAPED_BYTE.sub(lambda match: bytes([int(match[1], 16)]), text.encode(errors="surrogateescape"))
+        return encode_argument(text)
 
     def has_prefix(self, key: bytes, prefix: bytes) -> bool:
         """Return whether *key*, which starts with the bytes of *prefix*, belongs to it. Tuples match whole parts."""
@@ -68,12 +73,21 @@ class KeyText:
         return {**({"key": _to_array(key)} if self.is_tuple else bytes_to_json_field("key", key)), **others}
 
 
-tuple_keys_option: Final = click.option(
+_key_option: Final = partial(
+    click.option, callback=lambda _context, _option, form: KeyText(form == "tuple", form == "escaped")
+)
+
+tuple_keys_option: Final = _key_option(
     "--tuple-keys",
     "key_text",
-    is_flag=True,
-    callback=lambda _context, _option, is_tuple: KeyText(is_tuple),
+    flag_value="tuple",
     help='Keys are JSON arrays, such as ["acme", 7] or [7], for a bucket with tuples or integers as its key_type.',
+)
+escaped_keys_option: Final = _key_option(
+    "--escaped-keys",
+    "key_text",
+    flag_value="escaped",
+    help="Read \\xNN in a key or prefix as one byte, as scan prints it.",
 )
 
 

@@ -30,7 +30,7 @@ KEYS = [(text, -7, b"\0\xff", True, UUID(int=1)) for text in ("a", "a\0b", 'é\t
 @settings(derandomize=True, deadline=None)
 @given(st.lists(st.binary(max_size=2) | st.sampled_from([b"\\", b"\\x00", b"x5c", "é\u202e".encode()])).map(b"".join))
 def test_a_printed_key_is_read_back(key: bytes) -> None:
-    assert KeyText(False).parse(KeyText(False).format(key)) == key
+    assert KeyText(is_escaped=True).parse(KeyText().format(key)) == key
 
 
 @settings(derandomize=True, deadline=None)
@@ -39,8 +39,8 @@ def test_a_printed_tuple_is_read_back(key: bytes) -> None:
     assert KeyText(True).parse(KeyText(True).format(key)) == key
 
 
-@pytest.mark.parametrize("text", [r"C:\x64", r"C:\dir\x00", "a\\", r"\\x00", "é"])
-def test_other_backslashes_are_literal(text: str) -> None:
+@pytest.mark.parametrize("text", [r"C:\x64", r"a\x00b", r"C:\dir\x00", "a\\", r"\\x00", "é"])
+def test_backslashes_are_literal_by_default(text: str) -> None:
     assert KeyText(False).parse(text) == text.encode()
 
 
@@ -74,7 +74,7 @@ def run(agent: Agent, *arguments: object) -> Result:
     return CliRunner().invoke(main, [*map(str, arguments), "--bucket", "b"], env={"HUTON_HTTP": str(agent.http)})
 
 
-@pytest.mark.parametrize("options", [(), ("--tuple-keys",)], ids=["escaped", "tuples"])
+@pytest.mark.parametrize("options", [("--escaped-keys",), ("--tuple-keys",)], ids=["escaped", "tuples"])
 def test_each_command_takes_the_keys_that_scan_prints(agent: Agent, bucket: Any, options: tuple[str]) -> None:
     printed = run(agent, "scan", "--keys", *options).stdout.splitlines()
 
@@ -96,6 +96,15 @@ def test_a_prefix_matches_whole_parts(agent: Agent, command: tuple[str], monkeyp
     (line,) = run(agent, *command, '["a"]', "--tuple-keys", "--json").stdout.splitlines()
 
     assert json.loads(line)["key"] == ["a", -7, {"bytes": "00ff"}, True, {"uuid": str(UUID(int=1))}]
+
+
+@pytest.mark.usefixtures("bucket")
+def test_an_escape_is_literal_without_the_option(agent: Agent) -> None:
+    run(agent, "set", r"a\x00b", "literal")
+    run(agent, "set", r"c\x00d", "byte", "--escaped-keys")
+
+    assert run(agent, "scan", "a").stdout == "a\\x5cx00b\tliteral\n"
+    assert "pass --escaped-keys" in run(agent, "get", r"c\x00d").stderr
 
 
 @pytest.mark.usefixtures("bucket")

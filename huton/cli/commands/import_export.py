@@ -21,7 +21,7 @@ from huton._util.object_url import is_url
 from huton._util.text import bytes_to_json_field, escape_controls, quote_bytes
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import DashArgumentsCommand
-from huton.cli.key_text import KeyText, tuple_keys_option
+from huton.cli.key_text import KeyText, escaped_keys_option, tuple_keys_option
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, PathType
 from huton.cli.output import format_table, json_option, print_result, print_warning
 from huton.cli.progress import Progress
@@ -182,6 +182,7 @@ happens if it changes between two pages of 1,000 elements, or has consumer group
 @encoding_option(help="Text encoding of the output.")
 @click.option("--raw", is_flag=True, help="Write text such as =1+1 unescaped, although a spreadsheet evaluates it.")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @client_options
 def export(

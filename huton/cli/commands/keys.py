@@ -14,7 +14,7 @@ from huton._util.stored_patches import appended_patch, has_patch, inserted_patch
 from huton._util.text import escape_controls
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
-from huton.cli.key_text import KeyText, escape_bytes, tuple_keys_option
+from huton.cli.key_text import KeyText, escape_bytes, escaped_keys_option, tuple_keys_option
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, DurationType
 from huton.cli.output import json_option, print_json, print_result, print_warning
 from huton.cli.requests import bucket_option, client_options
@@ -42,6 +42,7 @@ If the key does not exist, the command prints an error and exits with code 1."""
 @click.argument("key")
 @click.option("--elements", is_flag=True, help="Print the elements of a collection, one per line.")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @json_option
 @client_options
@@ -105,6 +106,7 @@ If the key does not exist, the command prints an error and exits with code 1."""
 @click.argument("key")
 @click.option("--patch", "shows_patch", is_flag=True, help="Print only the value's patch as JSON, or null.")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @json_option
 @client_options
@@ -143,7 +145,8 @@ def _get_pair(client: NodeClient, bucket: str, key: str, name: bytes) -> KeyValu
 
 
 def _exit_missing(bucket: str, key: str) -> NoReturn:
-    exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}")
+    advice = r"; if \xNN stands for a byte, pass --escaped-keys" if r"\x" in key else ""
+    exit_with_error(EXIT_FAILED, f"no key {key!r} in bucket {bucket!r}{advice}")
 
 
 @click.command(
@@ -162,6 +165,7 @@ Prints the revision of the write. The revision increases with every write to the
 @click.argument("key")
 @click.argument("value")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @click.option(
     "--ttl",
@@ -184,7 +188,7 @@ def set_(
     as_json: bool,
 ) -> None:
     """Set KEY to VALUE, or to all of standard input if VALUE is '-'."""
-    name = os.fsencode(key) if text and not key_text.is_tuple else key_text.parse(key)
+    name = key_text.parse(key)
     if value == "-" and not text:
         data = read_stdin()
         # Report the read: in a shell loop over a file, an accidental '-' consumes the rest of that file.
@@ -207,6 +211,7 @@ If the key does not exist, the command prints an error and exits with code 1."""
 )
 @click.argument("key")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @json_option
 @client_options
@@ -233,14 +238,15 @@ backslashes and bytes that are not printable UTF-8 are escaped as \\xNN.
 Use 'huton get' for the exact bytes. A collection appears as <hash, 3 elements>.
 
 \b
-Every command accepts a key or prefix exactly as it is printed here. In any other
-spelling, a backslash is literal. With --tuple-keys, a part of the type bytes is
+With --escaped-keys, a command accepts a key or prefix as it is printed here.
+Otherwise, a backslash is literal. With --tuple-keys, a part of the type bytes is
 {"bytes": "HEX"}, and a UUID is {"uuid": "UUID"}.""",
 )
 @click.argument("prefix", default="")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N keys.")
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @json_option
 @client_options

@@ -18,7 +18,7 @@ from huton.cli.client.failover import FailoverClient
 from huton.cli.client.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.commands.keys import describe_collection
 from huton.cli.dash_arguments import DashArgumentsCommand
-from huton.cli.key_text import KeyText, escape_bytes, tuple_keys_option
+from huton.cli.key_text import KeyText, escape_bytes, escaped_keys_option, tuple_keys_option
 from huton.cli.options import AddressType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import bucket_option, client_options
@@ -58,6 +58,7 @@ error, keeps retrying, and resumes where it left off.""",
     help="Another agent to fail over to, as if it were listed in --address. Can be given several times.",
 )
 @tuple_keys_option
+@escaped_keys_option
 @bucket_option
 @json_option
 @client_options
