@@ -73,7 +73,7 @@ your code does. The index reads it where the bucket's codec does: under a `Struc
 |---|---|
 | `str`, pydantic's `EmailStr` and URLs | By code point, and case-sensitive |
 | `int`, `Decimal` | By exact value: `1` equals `"1.00"` |
-| `float` | By the nearest double. msgspec and pydantic store NaN and infinity as `null` |
+| `float` | By the nearest double. NaN and infinity are refused, unless `"plain-json"` stores them as `None` |
 | `bool` | `False` first |
 | `datetime` | By instant. A time without a zone is refused |
 | `date`, `UUID`, an enum, a `Literal` | By value |
@@ -82,7 +82,10 @@ your code does. The index reads it where the bucket's codec does: under a `Struc
 
 A missing field has its constant default. If it has none, or only a factory, the write is refused. `UNSET` and the
 absent key of a `TypedDict` count as `None`. An index follows the stored JSON, so it sees what serializers write, and
-not what validators or [patches](#patches) make of that. `Index` refuses a model's `str` field that has a serializer.
+not what validators or [patches](#patches) make of that.
+
+`Index` refuses a model's field that has a serializer, and any field of a model that has a `model_serializer` or overrides
+`model_dump`. To index what such a model writes, describe the stored fields in a `TypedDict`, and look up the stored values.
 
 A write that does not fit raises `CommandFailed` with the `code` "not-indexable", and a duplicate raises
 `UniqueViolation`. Either undoes the whole call, transaction, `MULTI` or script, and `transact` does not retry. An

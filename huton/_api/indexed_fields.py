@@ -15,7 +15,7 @@ from typing_extensions import ReadOnly
 
 from huton._api.typed_codec import inspect_type, read_aliases
 from huton._api.values.classes import field_types, is_url, layout_of
-from huton._api.values.pydantic_models import is_field_info, is_model, rewrites_text
+from huton._api.values.pydantic_models import is_field_info, is_model
 from huton._util.system.annotations import lazy_type
 from huton.core.kv.indexes.fields import Kind
 
@@ -52,8 +52,6 @@ def describe_field(cls: Any, name: str, *, by_alias: bool) -> tuple[list[str], K
             f"cannot index {cls.__name__}.{name}, which has the type {annotation}: expected str, int, Decimal, float, "
             "bool, datetime, date or UUID, or an enum or a Literal of one of them, optionally with None"
         )
-    if str in types and rewrites_text(cls, name):
-        raise TypeError(f"cannot index {cls.__name__}.{name}: its serializer may store other text than a lookup passes")
     if is_field_info(default):
         default = msgspec.NODEFAULT if default.is_required() or default.default_factory else default.default
     if not all(isinstance(each, str) for each in names):

@@ -15,12 +15,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from itertools import product
+from math import isfinite
 from typing import Any, Final, get_args, is_typeddict
 
 import attrs
 import msgspec
 
-from huton._api.values.classes import Classes, HiddenField, is_record
+from huton._api.values.classes import Classes, HiddenField, is_record, layout_of
 from huton._api.values.copies import check_copy, count_secrets, with_field_defaults
 from huton._api.values.declared_types import from_json
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
@@ -127,7 +128,11 @@ class TypedCodec:
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = to_text(patch)
-        patched = append_patch(data, text) if self._is_json else self._insert_patch(data, text, base)
+        patched: bytes | None
+        if self._is_json:  # An index reads the patch of a field that JSON has turned into null.
+            patched = append_patch(data, text, may_compress=to_text is _quick_text or not _has_non_finite_field(value))
+        else:
+            patched = self._insert_patch(data, text, base)
         if patched is None and not is_equal(value, base):
             problem = 'it would not be read back equal: declare its type, or use codec="json" or "plain-msgpack"'
             Patcher(self._type).refuse_loss(patch, base, problem)
@@ -308,6 +313,11 @@ def is_checked_class(value_type: object) -> bool:
 def _is_only_given(text: bytes) -> bool:
     """Return whether a patch only lists set fields, as most do. It then changes no data, and needs no comparison."""
     return b'"replace"' not in text and b'"prefer"' not in text
+
+
+def _has_non_finite_field(value: object) -> bool:
+    fields = layout.fields(value) if (layout := layout_of(type(value))) else value
+    return isinstance(fields, dict) and any(isinstance(each, float) and not isfinite(each) for each in fields.values())
 
 
 def _quick_text(patch: Any) -> bytes:

@@ -17,7 +17,9 @@ type ignores unknown keys, the extra entry has the key "$huton" instead.
 from __future__ import annotations
 
 import operator
+import re
 import zlib
+from functools import lru_cache
 from itertools import product
 from typing import Final
 
@@ -34,6 +36,8 @@ STAMP_OFFSET_MAX: Final = 1024
 _MARKER: Final = b"\t\r\r\t"
 _SPACES: Final = [bytes(each) for each in product(b" \t\n\r", repeat=4)]
 _DIGITS: Final = bytes.maketrans(b" \t\n\r", b"0123")
+_PLAIN_START: Final = _MARKER + _SPACES[ord("[")]
+_NOT_FINITE: Final = re.compile(rb'"(?!replace")([^"]*)"[:,](?:\["replace",)?(?:NaN|-?Infinity)')
 
 
 def has_patch(data: bytes) -> bool:
@@ -41,9 +45,9 @@ def has_patch(data: bytes) -> bool:
     return data.startswith(_MARKER, len(data.rstrip()), -4) or inserted_patch(data) is not None
 
 
-def append_patch(data: bytes, text: bytes) -> bytes:
+def append_patch(data: bytes, text: bytes, *, may_compress: bool = True) -> bytes:
     """Return the JSON *data* with the patch *text* in trailing whitespace."""
-    if len(text) > PLAIN_PATCH_BYTES_MAX:
+    if may_compress and len(text) > PLAIN_PATCH_BYTES_MAX:
         compressed = zlib.compress(text)
         if len(text) <= EXPANSION_MAX * (len(data) + 4 * len(compressed)):
             text = compressed
@@ -66,6 +70,16 @@ def appended_patch(data: bytes) -> bytes | None:
     if not inflater.eof:
         raise ValueError("its patch is incomplete or too large")
     return text
+
+
+@lru_cache(1)  # Many indexes may ask about one value, whose work counts only once.
+def non_finite_names(data: bytes) -> frozenset[bytes]:
+    """Return the names to which an uncompressed patch after the JSON *data* gives NaN or infinity, at any depth.
+
+    Indexes use this function, so its results must never change, or depend on a version of zlib.
+    """
+    is_plain = data.startswith(_PLAIN_START, len(data.rstrip()))
+    return frozenset(_NOT_FINITE.findall(appended_patch(data) or b"") if is_plain else ())
 
 
 def inserted_patch(data: bytes) -> bytes | None:

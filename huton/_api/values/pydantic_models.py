@@ -36,14 +36,27 @@ def is_field_info(default: object) -> bool:
     return isinstance(default, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
 
 
-def rewrites_text(kind: Any, name: str) -> bool:
-    """Return whether pydantic's class *kind* has its own way to write the field *name*, such as a serializer."""
-    if not is_model(kind):
-        return False
-    serializers = kind.__pydantic_decorators__.field_serializers.values()
-    markers = {type(each).__name__ for each in kind.model_fields[name].metadata}
-    has_marker = not markers.isdisjoint(("EncodedStr", "Json", "PlainSerializer", "WrapSerializer"))
-    return has_marker or any(name in each.info.fields for each in serializers)
+def has_serializer(kind: Any, name: str) -> bool:
+    """Return whether the model *kind* has its own way to write the field *name*, or all of its fields."""
+    decorators, field = kind.__pydantic_decorators__, kind.model_fields[name]
+    if overrides_dump(kind) or overrides_dump(kind, "model_dump_json") or decorators.model_serializers:
+        return True
+    if any(name in each.info.fields or "*" in each.info.fields for each in decorators.field_serializers.values()):
+        return True
+    config = {"json_encoders": kind.model_config.get("json_encoders"), "arbitrary_types_allowed": True}
+    parts = [sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation(), config=config).core_schema]
+    for part in parts:
+        if isinstance(part, dict) and (part.get("type") == "json" or _is_rewriting(part.get("serialization"))):
+            return True
+        if isinstance(part, dict | list | tuple):
+            parts += part.values() if isinstance(part, dict) else part
+    return False
+
+
+def _is_rewriting(serialization: Any) -> bool:
+    """Pydantic's URLs and validators have serializers too, but these write the value as it is."""
+    module = getattr(serialization.get("function"), "__module__", None) if serialization else None
+    return bool(serialization) and module not in ("pydantic.networks", "pydantic.functional_validators")
 
 
 def overrides_dump(kind: Any, method: str = "model_dump") -> bool:

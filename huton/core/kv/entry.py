@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from huton._util.public import public
+from huton._util.tuples import quote_key
 from huton.errors import WrongType
 
 
@@ -58,7 +59,7 @@ class CollectionEntry(KeyValue):
 
         def __getattr__(self, name: str) -> object:
             if name == "value":
-                raise WrongType(f"the key {self.key!r} holds a {self.type}, not a string")
+                raise WrongType(f"the key {quote_key(self.key)} holds a {self.type}, not a string")
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from math import inf
+from math import inf, nan
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -21,6 +21,9 @@ from typing_extensions import TypeAliasType
 import huton
 from huton._api.codecs import make_coder
 from huton._api.coded_bucket import CodedBucket
+from huton._runtime.backend.transactions.read_set import conflict_error
+from huton._util.tuples import pack
+from huton.core.kv.conditions import AtRevision, RangeUnchanged
 from tests.api.indexes.store import new_bucket, write_raw
 from tests.runtime.backend.fake_backend import run_now
 
@@ -97,6 +100,7 @@ def test_each_type_is_ordered_in_each_kind_of_class(maker):
     [
         (pydantic.AwareDatetime, [NOON, NOON + timedelta(1)]),
         (pydantic.PositiveInt | None, [None, 2, 10]),
+        (Annotated[int, pydantic.PlainValidator(int)], [2, 10]),
         (pydantic.HttpUrl, ["http://a.example/", "http://b.example/"]),
         (TypeAliasType("Name", str), ["a", "b"]),
     ],
@@ -186,10 +190,36 @@ class Rewritten(pydantic.BaseModel):
     encoded: pydantic.Base64Str
     nested: pydantic.Json[str]
     short: str
+    cents: Annotated[int, pydantic.PlainSerializer(lambda cents: cents // 100)] | None
+    aliased: TypeAliasType("Rounded", Annotated[float, pydantic.PlainSerializer(round)])
+    url: Annotated[pydantic.HttpUrl, pydantic.PlainSerializer(lambda url: url.host)]
+    day: date
 
-    @pydantic.field_serializer("short")
-    def shorten(self, text):
-        return text[:3]
+    @pydantic.field_serializer("short", "day")
+    def shorten(self, value):
+        return str(value)[:3]
+
+
+class Plain(pydantic.BaseModel):
+    x: int
+
+
+class Dumps(Plain):
+    def model_dump(self, **options):
+        return {"x": self.x + 1}
+
+
+class DumpsJson(Plain):
+    def model_dump_json(self, **options):
+        return "{}"
+
+
+class SerializesItself(Plain):
+    serialize = pydantic.model_serializer(lambda self: {"x": 0})
+
+
+class SerializesAll(Plain):
+    serialize = pydantic.field_serializer("*")(lambda self, value: -value)
 
 
 @pytest.mark.parametrize(
@@ -201,7 +231,8 @@ class Rewritten(pydantic.BaseModel):
         ((Box, "y"), "Box stores no field 'y': expected one of 'x', 'content'"),
         ((Renamed, "X"), "no field 'X'"),
         ((WithAttrs, "_secret"), "no field '_secret'"),
-        *[((Rewritten, name), "its serializer") for name in Rewritten.model_fields],
+        *[((Rewritten, name), "a serializer") for name in Rewritten.model_fields],
+        *[((cls, "x"), "a serializer") for cls in (Dumps, DumpsJson, SerializesItself, SerializesAll)],
         ((Hidden, "x"), "no field 'x'"),
         ((Hidden, "password"), "cannot index Hidden.password"),
         ((make_dataclass("Row", [("x" * 300, str)]), "x" * 300), "cannot index"),
@@ -226,6 +257,54 @@ class Rewritten(pydantic.BaseModel):
 def test_an_impossible_index_is_refused(arguments, message):
     with pytest.raises(TypeError, match=message):
         huton.Index(*arguments)
+
+
+@pytest.mark.filterwarnings("ignore:.*json_encoders")
+def test_json_encoders_matter_only_to_their_types():
+    cls = pydantic.create_model("Row", x=int, y=str, __config__={"json_encoders": {int: abs}})
+
+    huton.Index(cls, "y")
+    with pytest.raises(TypeError, match="a serializer"):
+        huton.Index(cls, "x")
+
+
+def test_only_a_description_of_the_stored_json_suits_a_model_that_rewrites_it():
+    bucket, index = new_bucket(Dumps, codec="plain-json"), huton.Index(MAKERS["typed dict"](int), "x")
+
+    with pytest.raises(huton.InvalidRequest, match="model_dump"):
+        run_now(bucket.create_index(huton.Index(Plain, "x")))
+    run_now(bucket.create_index(index))
+    run_now(bucket.set("key", Dumps(x=1)))
+    assert found(bucket, index, 2) == ["key"]
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+@pytest.mark.parametrize("number", [nan, inf, -inf])
+def test_a_float_that_json_stores_as_null_is_refused(maker, number):
+    bucket, index = indexed(cls := MAKERS[maker](float | None), "x")
+
+    with pytest.raises(huton.CommandFailed, match=r"(?i)'x' is null in the JSON, which may stand for NaN"):
+        run_now(bucket.set("key", cls(x=number)))
+    run_now(bucket.drop_index(index))
+    run_now(bucket.set("key", cls(x=number)))
+    with pytest.raises(huton.CommandFailed, match="NaN"):
+        run_now(bucket.create_index(index))
+
+
+@dataclass
+class Reading:
+    x: float | None
+    y: float | None = None
+    history: list[float | None] = field(default_factory=list)
+
+
+def test_only_nan_in_the_indexed_field_is_refused_however_long_the_patch_is():
+    bucket, index = indexed(Reading, "x")
+    run_now(bucket.set_many({"none": Reading(None, nan, [inf]), "one": Reading(1, nan)}))
+
+    assert found(bucket, index) == ["none", "one"]
+    with pytest.raises(huton.CommandFailed, match="NaN"):
+        run_now(bucket.set("key", Reading(nan, history=[inf] * 100)))
 
 
 def test_an_alias_path_matters_only_to_the_codec_that_reads_it():
@@ -351,6 +430,13 @@ def test_an_error_shows_a_key_as_the_program_wrote_it(key_type, key, shown):
         run_now(bucket.set(key, {}))
     with pytest.raises(huton.CommandFailed, match=re.escape(f"the key {shown} does not fit")):
         run_now(bucket.set(key, {"x": 1}))
+
+
+@pytest.mark.parametrize(
+    "condition", [AtRevision(b"b", pack(("acme", 7)), (1,)), RangeUnchanged(b"b", pack(("acme", 7)), None, 0, 0)]
+)
+def test_a_conflict_shows_a_key_as_the_program_wrote_it(condition):
+    assert "('acme', 7) in bucket" in str(conflict_error(condition))
 
 
 def test_a_cursor_of_another_index_or_of_a_scan_is_refused():

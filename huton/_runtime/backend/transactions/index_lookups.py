@@ -23,7 +23,7 @@ class IndexOrder:
         """Return the position of *key*, or raise ``CommandFailed`` if its *value* does not fit the index."""
         known = self._positions.get(key)
         if known is None or known[0] != value:
-            known = self._positions[key] = value, self._definition.position(key, parse_value(key, value))
+            known = self._positions[key] = value, self._definition.position(key, value, parse_value(key, value))
         return known[1]
 
     def select(

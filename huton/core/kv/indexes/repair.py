@@ -67,11 +67,11 @@ def audit_indexes(reader: StateReader) -> Iterator[str]:
             yield f"the build of an index of {bucket!r} is not scheduled"
         prefix, size, label = key_prefix(reader, bucket), 0, f"the index on {index.definition.label} of {bucket!r}"
         for state_key, record in reader.scan(prefix, covered_end(index, prefix)):
-            key = state_key[len(prefix) :]
+            key, value = state_key[len(prefix) :], record_payload(record)
             if record_kind(record):
                 continue
             try:
-                entry = index.prefix + index.definition.position(key, parse_value(key, record_payload(record)))
+                entry = index.prefix + index.definition.position(key, value, parse_value(key, value))
             except CommandFailed:
                 entry = b""
             if unclaimed.get(entry) == key:

@@ -53,7 +53,7 @@ STEP_KEYS_MAX: int = 256
 STEP_BYTES_MAX: int = 1 << 17
 """One step of a build ends once it has read this many keys, or has read and written this many bytes."""
 
-_Members = dict[bytes, bytes] | CommandFailed
+_Parsed = tuple[bytes, dict[bytes, bytes]] | CommandFailed
 
 
 class Account(Protocol):
@@ -120,15 +120,15 @@ class BucketIndexes:
         if self._account is not None and new is not None and size:
             self._account.check_fits(key, value_size(new), size)
 
-    def _read(self, key: bytes, record: bytes) -> _Members | None:
-        """Return what ``parse_value`` returns or raises, or None if *record* is that of a collection."""
+    def _read(self, key: bytes, record: bytes) -> _Parsed | None:
+        """Return the value in *record* with its members, or the error of ``parse_value``, or None for a collection."""
         if record_kind(record):
             return None
         value = record_payload(record)
         if len(value) <= RECORD_BYTES_MAX:  # A longer one is not read.
             self._spend(len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1)))
         try:
-            return parse_value(key, value)
+            return value, parse_value(key, value)
         except CommandFailed as error:
             return error
 
@@ -139,10 +139,10 @@ class BucketIndexes:
             reason = f"the command would change too many indexed values at once (the limit is {LIMITS.work:,} units"
             raise CommandFailed(TOO_MUCH_WORK, f"{reason} of work); nothing was written")
 
-    def _held_entry(self, index: StoredIndex, key: bytes, record: bytes, members: _Members) -> bytes | None:
+    def _held_entry(self, index: StoredIndex, key: bytes, record: bytes, parsed: _Parsed) -> bytes | None:
         """Return the state key of the entry of *key*. A key may lack it while it has a claim, or has expired."""
         try:
-            entry = _entry(index, key, members)
+            entry = _entry(index, key, parsed)
         except CommandFailed:
             return None  # The build has skipped the key, which had expired.
         may_lack_it = index.definition.is_unique or is_expired(record, self._context.cluster_time)
@@ -179,9 +179,9 @@ class BucketIndexes:
 
     def _add(self, index: StoredIndex, key: bytes, record: bytes) -> int:
         """Store the entry of *key*, if it needs one, and return its size, or raise ``CommandFailed``."""
-        if is_expired(record, self._context.cluster_time) or (members := self._read(key, record)) is None:
+        if is_expired(record, self._context.cluster_time) or (parsed := self._read(key, record)) is None:
             return 0
-        entry = _entry(index, key, members)
+        entry = _entry(index, key, parsed)
         size = entry_size(entry, key)
         self._spend(size // ENTRY_BYTES_PER_UNIT)
         if (holder := self._take(index, entry, key, size)) is not None:
@@ -298,7 +298,7 @@ class BucketIndexes:
                 self._state.delete(state_key)
 
 
-def _entry(index: StoredIndex, key: bytes, members: _Members) -> bytes:
-    if isinstance(members, CommandFailed):
-        raise members
-    return index.prefix + index.definition.position(key, members)
+def _entry(index: StoredIndex, key: bytes, parsed: _Parsed) -> bytes:
+    if isinstance(parsed, CommandFailed):
+        raise parsed
+    return index.prefix + index.definition.position(key, parsed[0], parsed[1])
