@@ -597,27 +597,26 @@ class _BatchWriter:
     def flush(self) -> None:
         """Write the buffered rows to the agent. Raises the same errors as ``add``."""
         rows, self._rows, self._bytes = self._rows, [], 0
+        if rows:
+            self._write(rows)
+
+    def _write(self, rows: list[tuple[int, KeyValuePair]]) -> None:
+        """Write *rows*. If the agent rejects them, write each half, to find the invalid row."""
         pairs = [pair for _, pair in rows]
-        if len(rows) > 1:
-            try:
-                if ElementRow in map(type, pairs):
-                    self._client.add_elements(self._bucket, map(request_line, pairs))
-                else:
-                    self._client.set_many(self._bucket, pairs)
-            except InvalidRequest:
-                pass  # Retry row by row, to find the invalid one.
+        try:
+            if ElementRow in map(type, pairs):
+                self._client.add_elements(self._bucket, map(request_line, pairs))
+            elif len(pairs) > 1:
+                self._client.set_many(self._bucket, pairs)
             else:
-                self._written += len(rows)
-                return
-        for line, pair in rows:
-            try:
-                if isinstance(pair, ElementRow):
-                    self._client.add_elements(self._bucket, [request_line(pair)])
-                else:
-                    self._client.set(self._bucket, pair.key, pair.value, ttl=pair.ttl)
-            except InvalidRequest as error:
-                raise BadRow(line, str(error)) from error
-            self._written += 1
+                self._client.set(self._bucket, pairs[0].key, pairs[0].value, ttl=pairs[0].ttl)
+        except InvalidRequest as error:
+            if len(rows) == 1:
+                raise BadRow(rows[0][0], str(error)) from error
+            self._write(rows[: len(rows) // 2])
+            self._write(rows[len(rows) // 2 :])
+        else:
+            self._written += len(rows)
 
     def format_progress(self) -> str:
         """Return a message with the number of rows written."""

@@ -74,6 +74,25 @@ def test_bad_row_stops_import_after_writing_earlier_rows(agent: Agent, tmp_path:
         assert len(list(agent.client.scan(bucket))) == 1_500
 
 
+def test_import_finds_a_rejected_row_with_few_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    batches: list[list[bytes]] = []
+
+    def write(_: HttpClient, _bucket: str, pairs: list[KeyValuePair]) -> None:
+        batches.append([pair.key for pair in pairs])
+        if b"900" in batches[-1]:
+            raise InvalidRequest("a duplicate")
+
+    monkeypatch.setattr(HttpClient, "get", lambda *_: None)
+    monkeypatch.setattr(HttpClient, "set_many", write)
+    monkeypatch.setattr(
+        HttpClient, "set", lambda it, name, key, value, ttl: write(it, name, [KeyValuePair(key, value)])
+    )
+    result = CliRunner().invoke(main, ["import", "-"], input="key,value\n" + "".join(f"{n},v\n" for n in range(1000)))
+
+    assert "line 902: a duplicate; 900 rows were written" in result.stderr
+    assert len(batches) <= 21
+
+
 @pytest.mark.slow
 def test_import_reports_unusable_input_or_agent(agent: Agent, tmp_path: Path) -> None:
     """Covers a missing file, a directory, empty input and an unreachable agent."""
