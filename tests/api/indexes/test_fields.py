@@ -428,7 +428,7 @@ def test_an_error_shows_a_key_as_the_program_wrote_it(key_type, key, shown):
 
     with pytest.raises(huton.UniqueViolation, match=re.escape(f"the keys {shown} and b'holder' ")):
         run_now(bucket.set(key, {}))
-    with pytest.raises(huton.CommandFailed, match=re.escape(f"the key {shown} does not fit")):
+    with pytest.raises(huton.CommandFailed, match=re.escape(f"the key {shown} does not fit") + ".*in bucket b'b'"):
         run_now(bucket.set(key, {"x": 1}))
 
 

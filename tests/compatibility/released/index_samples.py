@@ -25,6 +25,7 @@ from uuid import UUID
 from zipfile import ZipFile
 
 import huton.sync
+from huton._util.stored_patches import append_patch
 from huton.core.kv import commands
 from huton.core.kv.conditions import IndexUnchanged
 from huton.core.kv.index_commands import BuildStep, CreateIndex, DropIndex
@@ -120,6 +121,10 @@ def record_log(log: Recorder) -> None:
     log.add(commands.SetSizeLimit(BUCKET, 50_000))
     log.sweep()
     log.add(commands.Clear(BUCKET), *[CreateIndex(BUCKET, by(b"%d" % number)) for number in range(INDEXES_MAX)])
+    log.add(CreateIndex(b"floats", Definition((Field((b"x",), "float", True, None),), False)))
+    for name in (b"x", b"y", b"renamed"):
+        patched = append_patch(b'{"x":null,"y":null}', b'["fields",{"%b":["replace",NaN]}]' % name)
+        log.add(commands.Set(b"floats", name, patched))
     log.add(store(b"9", b"{}"), DropIndex(BUCKET, unique), DropIndex(BUCKET, unique))
     log.sweep()
 

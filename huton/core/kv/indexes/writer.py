@@ -41,7 +41,7 @@ from huton.core.kv.keyspace import discard_prefix, is_expired, prefix_end, recor
 from huton.core.kv.limits import LIMITS
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.core.statemachine import ApplyContext, StateWriter
-from huton.errors import CommandFailed, UniqueViolation
+from huton.errors import CommandFailed, UniqueViolation, command_failed
 
 NESTED_WORK: Final = 4
 """Reading a value costs one unit of work for each byte, and this many more for each opening bracket after the first."""
@@ -53,7 +53,7 @@ STEP_KEYS_MAX: int = 256
 STEP_BYTES_MAX: int = 1 << 17
 """One step of a build ends once it has read this many keys, or has read and written this many bytes."""
 
-_Parsed = tuple[bytes, dict[bytes, bytes]] | CommandFailed
+_Parsed = tuple[bytes, dict[bytes, bytes]]
 
 
 class Account(Protocol):
@@ -82,6 +82,7 @@ class BucketIndexes:
         self._are_complete = all(index.unbuilt is None for index in self._indexes)
         # The unsaved change in the size of each index whose entries have changed, by its prefix.
         self._growth: dict[bytes, int] = {}
+        self._work = 0
         if account is not None:
             account.add_indexed(indexes_size(state, name))
 
@@ -95,13 +96,21 @@ class BucketIndexes:
         indexes = self._indexes
         if not self._are_complete and not (indexes := tuple([index for index in indexes if index.covers(key)])):
             return
-        size = written = 0
-        before = None if old is None else self._read(key, old)
-        after = None if new is None else self._read(key, new)
+        try:
+            before = None if old is None else self._read(key, old)
+        except CommandFailed:
+            before = None  # The builds have skipped the key, which had expired.
+        try:
+            after = None if new is None else self._read(key, new)
+        except CommandFailed as error:
+            for index in indexes:
+                self._refuse(index, error)
+            return
+        size = 0
         for index in indexes:
             left = None if old is None or before is None else self._held_entry(index, key, old, before)
             try:
-                entry = None if after is None else _entry(index, key, after)
+                entry = None if after is None else index.prefix + index.definition.position(key, after[0], after[1])
             except CommandFailed as error:
                 self._refuse(index, error)
                 continue
@@ -111,30 +120,27 @@ class BucketIndexes:
             if entry is None:
                 continue
             size += (added := entry_size(entry, key))
-            if left != entry:
-                written += added // ENTRY_BYTES_PER_UNIT
-                if self._take(index, entry, key, added) is not None:
-                    self._context.claims = claims = self._context.claims or {}
-                    claims[self._name, key] = None
-        self._spend(written)
+            if left != entry and self._take(index, entry, key, added) is not None:
+                self._context.claims = claims = self._context.claims or {}
+                claims[self._name, key] = None
+        self._spend()
         if self._account is not None and new is not None and size:
             self._account.check_fits(key, value_size(new), size)
 
     def _read(self, key: bytes, record: bytes) -> _Parsed | None:
-        """Return the value in *record* with its members, or the error of ``parse_value``, or None for a collection."""
+        """Return the value in *record* with the result of ``parse_value``, or None for a collection."""
         if record_kind(record):
             return None
         value = record_payload(record)
         if len(value) <= RECORD_BYTES_MAX:  # A longer one is not read.
-            self._spend(len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1)))
-        try:
-            return value, parse_value(key, value)
-        except CommandFailed as error:
-            return error
+            self._work += len(value) + NESTED_WORK * (value.count(b"[") + value.count(b"{", 1))
+        return value, parse_value(key, value)
 
-    def _spend(self, units: int) -> None:
-        pace(units // 10)
-        self._context.index_work += units
+    def _spend(self) -> None:
+        """Charge the work for one key to the command."""
+        pace(self._work // 10)
+        self._context.index_work += self._work
+        self._work = 0
         if self._context.index_work > LIMITS.work:
             reason = f"the command would change too many indexed values at once (the limit is {LIMITS.work:,} units"
             raise CommandFailed(TOO_MUCH_WORK, f"{reason} of work); nothing was written")
@@ -142,7 +148,7 @@ class BucketIndexes:
     def _held_entry(self, index: StoredIndex, key: bytes, record: bytes, parsed: _Parsed) -> bytes | None:
         """Return the state key of the entry of *key*. A key may lack it while it has a claim, or has expired."""
         try:
-            entry = _entry(index, key, parsed)
+            entry = index.prefix + index.definition.position(key, *parsed)
         except CommandFailed:
             return None  # The build has skipped the key, which had expired.
         may_lack_it = index.definition.is_unique or is_expired(record, self._context.cluster_time)
@@ -151,6 +157,7 @@ class BucketIndexes:
     def _take(self, index: StoredIndex, entry: bytes, key: bytes, size: int) -> bytes | None:
         """Give *entry*, which has this *size*, to *key*, unless another unexpired key holds it. Return that key."""
         state = self._state
+        self._work += size // ENTRY_BYTES_PER_UNIT
         if index.definition.is_unique and (holder := state.get(entry)) is not None:
             if holder == key:
                 return None
@@ -181,10 +188,10 @@ class BucketIndexes:
         """Store the entry of *key*, if it needs one, and return its size, or raise ``CommandFailed``."""
         if is_expired(record, self._context.cluster_time) or (parsed := self._read(key, record)) is None:
             return 0
-        entry = _entry(index, key, parsed)
-        size = entry_size(entry, key)
-        self._spend(size // ENTRY_BYTES_PER_UNIT)
-        if (holder := self._take(index, entry, key, size)) is not None:
+        entry = index.prefix + index.definition.position(key, *parsed)
+        holder = self._take(index, entry, key, size := entry_size(entry, key))
+        self._spend()
+        if holder is not None:
             label = index.definition.label
             raise UniqueViolation(f"the keys {quote_key(key)} and {quote_key(holder)} cannot have the same {label}")
         return size
@@ -192,7 +199,7 @@ class BucketIndexes:
     def _refuse(self, index: StoredIndex, error: CommandFailed) -> None:
         """Raise *error* if *index* is complete, and otherwise end its build with it."""
         if index.unbuilt is None:
-            raise error
+            raise command_failed(error.code, f"{error} (in bucket {self._name!r})")
         self._fail(index, error)
 
     def _fail(self, index: StoredIndex, error: CommandFailed) -> None:
@@ -296,9 +303,3 @@ class BucketIndexes:
                 self._state.put(state_key, encode_record(items))
             else:
                 self._state.delete(state_key)
-
-
-def _entry(index: StoredIndex, key: bytes, parsed: _Parsed) -> bytes:
-    if isinstance(parsed, CommandFailed):
-        raise parsed
-    return index.prefix + index.definition.position(key, parsed[0], parsed[1])

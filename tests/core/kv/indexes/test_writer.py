@@ -63,7 +63,7 @@ def test_a_write_and_a_build_name_the_key_and_the_field(value: bytes, message: s
     expected, harness = ("not-indexable", f"the key b'k' does not fit {message}"), indexed(BY_ROOM)
     with pytest.raises(CommandFailed) as raised:
         harness.apply(c.Set(BUCKET, b"k", value))
-    assert (raised.value.code, str(raised.value)) == expected
+    assert (raised.value.code, str(raised.value)) == (expected[0], f"{expected[1]} (in bucket {BUCKET!r})")
 
     harness.apply(c.Set(b"other", b"k", value))
     harness.apply(CreateIndex(b"other", BY_ROOM))
