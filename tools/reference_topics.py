@@ -84,8 +84,9 @@ A missing field has its constant default. If it has none, or only a factory, the
 absent key of a `TypedDict` count as `None`. An index follows the stored JSON, so it sees what serializers write, and
 not what validators or [patches](#patches) make of that.
 
-`Index` refuses a model's field that has a serializer, and any field of a model that has a `model_serializer` or overrides
-`model_dump`. To index what such a model writes, describe the stored fields in a `TypedDict`, and look up the stored values.
+`Index` refuses a model's field that has a serializer, and any field of a model that has a `model_serializer` or
+overrides `model_dump`. To index what such a model writes, describe the stored fields in a `TypedDict`, and look up the
+stored values. `Index` does not inspect subclasses, so do not store an instance of one that adds such a serializer.
 
 A write that does not fit raises `CommandFailed` with the `code` "not-indexable", and a duplicate raises
 `UniqueViolation`. Either undoes the whole call, transaction, `MULTI` or script, and `transact` does not retry. An
@@ -177,6 +178,8 @@ omits all hidden fields. An exact codec stores them, so they reach the disk and 
 A dict that stands for a declared model is encoded whole, so if that model has hidden fields, only an exact codec
 accepts data in the dict that pydantic would not write. The same holds for a subclass that hides a field of the declared
 class, where pydantic would write that field.
+
+A private field of an attrs class needs a default: otherwise every typed codec refuses the value.
 
 If a model is invalid without a hidden field, because the field has no default or its mask fails validation, a plain
 codec refuses it too. An exact codec stores it, but not as the member of a set or a ranking. If that field is a

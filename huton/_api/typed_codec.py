@@ -16,6 +16,7 @@ from dataclasses import is_dataclass
 from functools import lru_cache, partial
 from itertools import product
 from math import isfinite
+from operator import attrgetter
 from typing import Any, Final, get_args, is_typeddict
 
 import attrs
@@ -45,6 +46,9 @@ TYPED_CODECS_MAX: Final = 256
 
 _KEY: Final = "$huton"
 _MASK: Final = SECRET_MASK.encode()
+_SCALAR_TYPES: Final = {
+    f"{each}Type" for each in ("None", "Bool", "Int", "Float", "Str", "Decimal", "UUID", "Date", "DateTime", "Enum")
+}
 
 # Any, throughout this module: the application's values, type expressions and patches.
 
@@ -70,6 +74,7 @@ class TypedCodec:
         self._name, self._type, self._is_json = name, value_type, self._format == "json"
         self._is_plain, self._is_exact = choice == "plain", choice == "exact"
         self._is_equality_exact = not self._is_exact and _is_equality_exact(info)  # ``==`` may skip a hidden field.
+        self._details = _detail_getter(info)
         self._may_redact = may_redact(value_type)
         self._decodes_new_objects = _decodes_new_objects(value_type)
         module = msgspec.json if self._is_json else msgspec.msgpack
@@ -122,6 +127,11 @@ class TypedCodec:
                 self._screen(value)  # A class's own ``==`` may overlook a part of an undeclared class.
             return data
         try:
+            if self._details is not None and self._details(value) == self._details(base):
+                return data
+        except Exception:  # noqa: S110  # An optional time may be None, and ``suppress`` is slower.
+            pass
+        try:
             patch, to_text = quick_diff(value, base), _quick_text
         except Exception:
             patch, to_text = self._find_patch(value, base, data, seals), _exact_text
@@ -144,7 +154,9 @@ class TypedCodec:
         """Decode *data*, the encoding of *value*. An exact codec adds the hidden fields without which that fails."""
         try:
             return data, self._decode(data)  # msgspec checks types only when it decodes.
-        except (ValueError, msgspec.ValidationError):
+        except (ValueError, msgspec.ValidationError) as error:
+            if "missing required field `_" in str(error) and any(map(attrs.has, Classes(self._type).mentioned())):
+                raise TypeError(f"{error}: give a private field of an attrs class a default, or rename it") from None
             if (field := find_needed(value, self._type, partial(from_json, kind=self._type))) is None:
                 raise
         if not self._is_exact:
@@ -420,6 +432,20 @@ def _is_equality_exact(info: msgspec.inspect.Type) -> bool:
             if isinstance(child, kinds.Type | kinds.Field | tuple) and not any(child is each for each in parts)
         ]
     return True
+
+
+def _detail_getter(info: msgspec.inspect.Type) -> Callable[[object], object] | None:
+    """For a record of scalars, return a function that gets all that ``quick_diff`` compares, but is much faster."""
+    kinds, paths = msgspec.inspect, ["__class__"]
+    if not isinstance(info, kinds.DataclassType | kinds.StructType):
+        return None
+    for field in info.fields:
+        parts = {type(each).__name__ for each in getattr(field.type, "types", [field.type])}
+        if field.name.startswith("_") or not parts <= _SCALAR_TYPES:
+            return None
+        details = ("__class__", "tzinfo", "fold") if "DateTimeType" in parts else ("__class__",)
+        paths += [field.name, *[f"{field.name}.{each}" for each in details]]
+    return attrgetter(*paths)
 
 
 def _with_entry(plain: Any, value: str) -> Iterator[bytes]:

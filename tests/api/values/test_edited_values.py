@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime, timedelta
 from functools import cache
 from pathlib import Path
@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 import huton
 from huton._api.codecs import make_coder
-from huton._util.stored_patches import has_patch
+from huton._util.stored_patches import appended_patch, has_patch
 from huton.tasks._calls.values import dump, load
 from tests.compatibility.released.harness import SAMPLES
 
@@ -360,6 +360,17 @@ def test_a_list_of_times_keeps_its_zones(last):
     coder = make_coder(None, list[datetime | None])
 
     assert repr(coder.decode(b"key", coder.encode(times))) == repr(times)
+
+
+@pytest.mark.parametrize("size", [0.5, 1, float("-0")])
+@pytest.mark.parametrize("at", [PARIS, PARIS.replace(tzinfo=None), PARIS.replace(tzinfo=None, fold=1), None])
+def test_a_record_of_scalars_gets_the_patch_of_any_other_record(at, size):
+    flat = make_dataclass("Flat", [("at", datetime | None), ("size", float)])
+    nested = make_dataclass("Flat", [("at", datetime | None), ("size", float), ("more", list[int] | None, None)])
+
+    patches = [appended_patch(make_coder(None, cls).encode(cls(at, size))) for cls in (flat, nested)]
+
+    assert patches[0] == patches[1]
 
 
 def test_a_serializer_that_hides_or_varies_a_value_is_no_edit():

@@ -6,6 +6,7 @@ import dataclasses
 from datetime import UTC, date, datetime
 from typing import Annotated, Any, NotRequired
 
+import attrs
 import msgspec
 import pydantic
 import pydantic.dataclasses
@@ -163,3 +164,11 @@ class Options(TypedDict):
 def test_excluded_data_is_removed_beside_a_serializer_that_loses_nothing():
     value = holder(Options)({"ratio": 0.5, "token": SECRET})
     assert make_coder("plain-json", type(value)).encode(value) == b'{"field":{"ratio":0.5}}'
+
+
+@pytest.mark.parametrize("codec", ["json", "plain-json", "exact-json", "exact-msgpack"])
+def test_a_required_private_field_of_attrs_is_refused_with_advice(codec):
+    cls = attrs.make_class("Account", {"_pin": attrs.field(type=int)})
+
+    with pytest.raises(InvalidRequest, match=r"`_pin`.*: give a private field of an attrs class a default"):
+        make_coder(codec, list[cls]).encode([cls(7)])
