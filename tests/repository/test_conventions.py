@@ -142,6 +142,7 @@ SIMULATED: Final = sorted(
             "_util/lazy_exports.py",
             "_util/log_limiter.py",
             "_util/public.py",
+            "_util/stored_patches.py",
             "_util/text.py",
             "errors.py",
             "_moved.py",
