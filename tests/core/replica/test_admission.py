@@ -217,6 +217,7 @@ def test_a_member_without_room_serves_reads_and_recovers_by_deletes(delete: Comm
     assert list(cluster.nodes[small].state.scan(b"", None)) == list(cluster.nodes[leader].state.scan(b"", None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_a_full_member_recovers_by_deletes_of_any_size(seed: int) -> None:
     """The deleted keys may be old or unsaved, and other writes may come between the deletes."""
