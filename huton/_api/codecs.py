@@ -324,11 +324,13 @@ class TupleCoder(Coder[V, Any]):
         given = (value,) if self._is_scalar else value
         if not isinstance(given, tuple):
             raise InvalidRequest(f"expected {expected} of the type {self._type_name}, got {describe_value(value)}")
-        parts = [UUID(int=part.int) if isinstance(part, UUID) else to_builtin(part) for part in given]
-        if len(parts) < parts_min or tuple(map(type, parts)) != self.parts[: len(parts)]:
-            types = ", ".join([type(part).__name__ for part in parts])
-            got = describe_value(parts[0]) if self._is_scalar else f"tuple[{types or '()'}]"
-            raise InvalidRequest(f"expected {expected} of the type {self._type_name}, got {got}")
+        parts = tuple(given)
+        if tuple(map(type, parts)) != self.parts:
+            parts = tuple([UUID(int=part.int) if isinstance(part, UUID) else to_builtin(part) for part in parts])
+            if len(parts) < parts_min or tuple(map(type, parts)) != self.parts[: len(parts)]:
+                types = ", ".join([type(part).__name__ for part in parts])
+                got = describe_value(parts[0]) if self._is_scalar else f"tuple[{types or '()'}]"
+                raise InvalidRequest(f"expected {expected} of the type {self._type_name}, got {got}")
         try:
             return pack(parts)
         except ValueError as error:

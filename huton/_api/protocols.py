@@ -17,7 +17,7 @@ from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 from huton.core.kv.commands import OnlyIf
-from huton.core.kv.machine import KeyValue
+from huton.core.kv.entry import KeyValue
 
 
 @public("huton")

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Final
 
 from huton._api.codecs import make_coder
-from huton._runtime.backend.waiting.message_cursor import NAMES_MAX
+from huton._runtime.backend.interface import NAMES_MAX
 from huton.core.kv.limits import check_lock_name, describe_value, to_builtin
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.values.messages import PUBLISH

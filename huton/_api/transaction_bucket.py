@@ -26,7 +26,7 @@ from huton._util.public import public
 from huton._util.signatures import MISSING, K, S, TextK, TupleK
 from huton._util.signatures import ValueT as V
 from huton.core.kv.commands import OnlyIf, check_amount, check_items, check_key, check_only_if, check_revision
-from huton.core.kv.machine import KeyValue
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.queries import PageQuery, ScanQuery, TtlQuery
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed

@@ -41,6 +41,9 @@ def pack(parts: Iterable[Part]) -> bytes:
 
 
 def _pack_part(part: Part) -> bytes:
+    if type(part) is int and 0 <= part < _LONG_FROM:
+        size = (part.bit_length() + 7) // 8
+        return ((_ZERO + size) << 8 * size | part).to_bytes(size + 1)
     if isinstance(part, bytes):
         return b"\x01%s\x00" % part.replace(b"\x00", b"\x00\xff")
     if isinstance(part, str):
@@ -66,7 +69,7 @@ def unpack(data: bytes) -> tuple[Part, ...] | None:
         while position < len(data):
             part, position = _unpack_part(data, position)
             parts.append(part)
-        return tuple(parts) if pack(parts) == data else None
+        return tuple(parts)
     except (ValueError, IndexError):
         return None
 
@@ -91,5 +94,7 @@ def _unpack_part(data: bytes, position: int) -> tuple[Part, int]:
         raise ValueError(f"unsupported type code {code}")
     if size == _LONG:
         size, start = data[start] if code > _ZERO else ~data[start] % 256, start + 1
-    number = int.from_bytes(data[start : start + size])
-    return number if code >= _ZERO else number - (1 << 8 * size) + 1, start + size
+    number = int.from_bytes(data[start : start + size]) - (0 if code >= _ZERO else (1 << 8 * size) - 1)
+    if _pack_part(number) != data[position : start + size]:
+        raise ValueError("the integer is truncated or padded")
+    return number, start + size

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import MutableMapping
 from math import inf
-from typing import Generic, Literal, TypeVar, cast
+from typing import Final, Generic, Literal, TypeVar, cast
 
 import attrs
 
@@ -13,9 +13,12 @@ from huton._util.public import public
 from huton._util.signatures import K
 from huton.errors import InvalidRequest
 
-__all__ = ["Batch", "Change", "ChangeKind", "K", "check_cluster_id"]
+__all__ = ["KEEP_ALIVE_NS", "Batch", "Change", "ChangeKind", "K", "check_cluster_id"]
 
 V = TypeVar("V")
+
+KEEP_ALIVE_NS: Final = 4_000_000_000
+"""An idle watch stream sends a keep-alive after this long, so that its client gets data at least every 5 seconds."""
 
 ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared", "changed"]
 

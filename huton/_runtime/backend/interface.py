@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from math import inf
 from random import Random  # noqa: TID251  # used only as a type
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 from huton._runtime.backend.submit import WriteBackend
 from huton._util.declined import Declined
@@ -38,6 +38,12 @@ if TYPE_CHECKING:
 
 
 R = TypeVar("R")
+
+NAMES_MAX: Final = 1_000
+"""The maximum number of channels, and of patterns, in one subscription."""
+
+MessagePosition = tuple[int, int]
+"""The revision and the ordinal (see ``Publication``) from which a subscription continues. It is valid on any member."""
 
 
 class Reader(Protocol):

@@ -54,7 +54,6 @@ R = TypeVar("R")
 class InProcessBackend(ReplicaBackend, ABC):
     """The part of ``NodeBackend`` that a real and a simulated node have in common."""
 
-    is_remote: Final = False
     has_direct_queries = False
 
     def __init__(self, node: LocalNodeProtocol, replica: LocalReplica) -> None:

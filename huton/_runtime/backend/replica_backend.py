@@ -46,6 +46,8 @@ class LocalReplica(WatchBackend, Protocol):
 class ReplicaBackend:
     """Implements ``huton._runtime.backend.interface.Backend`` on *replica*."""
 
+    is_remote: Final = False
+
     def __init__(self, replica: LocalReplica) -> None:
         self.replica: Final = replica
         # Bound methods instead of wrappers, which would add a call to every write.

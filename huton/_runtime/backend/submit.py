@@ -167,10 +167,11 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
     """
     if holding is not None:
         return await _submit_fenced(backend, command, expected, holding)
-    min_version = COMMAND_SINCE.get(type(command), 1)
-    if backend.data_version < min_version:
+    version, min_version = backend.data_version, COMMAND_SINCE.get(type(command), 1)
+    if version < min_version:
         await require_version(backend, min_version)
-    if backend.data_version < RAISED_LIMITS_SINCE and (refusal := v9_refusal(command)) is not None:
+        version = backend.data_version
+    if version < RAISED_LIMITS_SINCE and (refusal := v9_refusal(command)) is not None:
         await backend.request_version(RAISED_LIMITS_SINCE)
         if backend.data_version < RAISED_LIMITS_SINCE:
             raise refusal
@@ -190,8 +191,9 @@ async def require_version(backend: WriteBackend, version: int) -> None:
         NotUpgraded: a member runs an older version, or the setting ``data_version`` is lower.
         RequestError: the cluster cannot write now.
     """
-    if backend.data_version < version:
-        await backend.wait_for_cluster()
+    if backend.data_version >= version:
+        return
+    await backend.wait_for_cluster()
     if backend.data_version < version:
         await backend.request_version(version)
     if backend.data_version < version:
@@ -235,8 +237,8 @@ async def submit_transaction(backend: WriteBackend, transaction: TransactionComm
     if backend.data_version < DATA_VERSION_MIN:
         parts = (*transaction.then, *transaction.otherwise)
         await require_version(backend, max([part.since for part in parts], default=transaction.since))
-    if backend.data_version < LeaseHeld.since and LeaseHeld in map(type, transaction.conditions):
-        await require_version(backend, LeaseHeld.since)
+        if LeaseHeld in map(type, transaction.conditions):
+            await require_version(backend, LeaseHeld.since)
     while True:
         try:
             return await submit(backend, transaction, TransactionResult)

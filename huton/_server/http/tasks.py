@@ -8,7 +8,8 @@ from typing import Final
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.backend.submit import linearizable_state
 from huton._runtime.runs import trees
-from huton._runtime.runs.admin import changes, limits, reads, workers
+from huton._runtime.runs.admin import limits, reads, workers
+from huton._runtime.runs.admin.local_runs import LocalRuns
 from huton._runtime.runs.records import RUN_ID, STATUSES, Step
 from huton._server.http.messages import HttpProblem, Request, Response, json_response
 from huton._util.text import quote_bytes
@@ -146,8 +147,8 @@ def _event_value(body: bytes) -> object:
     return value
 
 
-def _runs(context: ServerContext, request: Request) -> changes.LocalRuns:
-    return changes.LocalRuns(context.backend, _bucket(request), _now(context))
+def _runs(context: ServerContext, request: Request) -> LocalRuns:
+    return LocalRuns(context.backend, _bucket(request), _now(context))
 
 
 async def _prepare_read(context: ServerContext, request: Request) -> None:

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 import trio
 
-from huton._runtime.backend.changes import Batch, Change, check_cluster_id
+from huton._runtime.backend.changes import KEEP_ALIVE_NS, Batch, Change, check_cluster_id
 from huton._runtime.backend.server_context import ServerContext
-from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS, WatchCursor
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
 from huton._server.common.reply_budget import get_reply_budget
 from huton._server.http.messages import HttpProblem, Request, Response
 from huton._util.text import bytes_to_json_field

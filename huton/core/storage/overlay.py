@@ -326,7 +326,10 @@ class OverlayTransaction:
         return overlay.get(key)
 
     def get_cached(self, key: bytes) -> bytes | None:
-        return self._changes[key] if key in self._changes else self._overlay.get_cached(key)
+        if key in self._changes:
+            return self._changes[key]
+        cache = self._overlay._cache
+        return cache[key] if key in cache else self._overlay.get_cached(key)
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield (key, value) as of the time of the call. The scan does not see later writes."""

@@ -12,8 +12,9 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
 from huton._api.publishing import publish_command
+from huton._runtime.backend.interface import MessagePosition
 from huton._runtime.backend.submit import require_version, submit, submit_transaction
-from huton._runtime.backend.waiting.message_cursor import MessageCursor, MessagePosition
+from huton._runtime.backend.waiting.message_cursor import MessageCursor
 from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.core.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_command
 from huton.core.kv.redis.calls import Call

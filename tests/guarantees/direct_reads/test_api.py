@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from threading import Event
@@ -26,6 +27,7 @@ from huton._api.bridge.write_behind import BackgroundSets
 from huton._lmdb.map import GrowingMap
 from huton._runtime.backend.remote import views
 from huton._runtime.backend.remote.backend import RpcBackend
+from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.shared.directory import OWNER_FILE
@@ -35,6 +37,13 @@ from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
+
+
+@dataclass
+class Row:
+    """A value to index."""
+
+    number: int
 
 
 @contextmanager
@@ -290,3 +299,25 @@ def test_view_that_reads_directly_still_expires(tmp_path: Path, shared: bool) ->
         node.bucket("b").set("a", b"1")
         with node.view() as view, pytest.raises(huton.ViewExpired, match=r"0\.05 seconds"):
             wait_until(lambda: view.bucket("b").get("a") != b"1", "ViewExpired")
+
+
+@pytest.mark.slow
+def test_short_ranges_of_a_transaction_are_direct_after_many_writes(tmp_path: Path) -> None:
+    """That needs no limit, and a lookup with one does not read a further entry for each write."""
+
+    def needs_no_request() -> bool:
+        with node.transaction() as transaction:
+            inner = bucket.within(transaction)
+            inner.set_many({f"new{number}": Row(1000 + number) for number in range(200)})
+            with patch.object(RpcConnection, "query_blocking", autospec=True, side_effect=query_blocking) as query:
+                assert [entry.key for entry in inner.scan("k19")] == ["k19", *[f"k19{digit}" for digit in range(10)]]
+                assert [entry.key for entry in inner.find(index, 7)] == ["k7"]
+                assert [entry.key for entry in inner.find(index, start=7, limit=2)] == ["k7", "k8"]
+        return not query.called
+
+    index, query_blocking = huton.Index(Row, "number"), RpcConnection.query_blocking
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node:
+        bucket = node.bucket("b", type=Row, key_type=str)
+        bucket.create_index(index)
+        bucket.set_many({f"k{number}": Row(number) for number in range(200)})
+        wait_until(needs_no_request, "direct reads in a transaction")

@@ -1,4 +1,4 @@
-"""Both ends of a subscription on a node in another process. The client fetches the messages by long polling.
+"""A subscription on a node in another process. The client fetches the messages by long polling.
 
 Each poll states the client's position. The node keeps a message until a later poll has passed it, so a poll that is
 cancelled or lost can be repeated. After a failover, the next member finds the position in its history of changes.
@@ -8,26 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 import trio
 
+from huton._runtime.backend.interface import NAMES_MAX, MessagePosition
 from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton._runtime.backend.remote.connection import WAIT_NS_MAX, RpcConnection
 from huton._runtime.backend.remote.watch import RETRY_S
-from huton._runtime.backend.waiting.message_cursor import NAMES_MAX, MessageBackend, MessageCursor, MessagePosition
-from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
-from huton._runtime.worker_channels import is_worker_channel
 from huton.core.kv.field_types import LockName, Revision
 from huton.core.replica.channels import Publication
-from huton.errors import MessagesLost, NoLeader
-
-if TYPE_CHECKING:  # Clients also load this module, and need no access policy.
-    from huton.core.access.policy import Permissions
-
+from huton.errors import MessagesLost
 
 _Names = Annotated[tuple[LockName, ...], msgspec.Meta(max_length=NAMES_MAX)]
 
@@ -50,65 +44,6 @@ class MessagePoll(msgspec.Struct, frozen=True, array_like=True):
 _Fields = tuple[int, int, bytes, bytes, bytes | None]
 
 _reply_decoder: Final = msgspec.msgpack.Decoder(tuple[list[_Fields], MessagePosition, str | None])
-
-
-class ServedSubscription:
-    """The node's state for the subscription that *poll* describes.
-
-    Raises:
-        PermissionDenied: the client may not read one of the channels.
-    """
-
-    def __init__(self, backend: MessageBackend, poll: MessagePoll, permissions: Permissions) -> None:
-        for channel in poll.channels:
-            permissions.check_subscription(channel, is_pattern=False)
-        for pattern in poll.patterns:
-            permissions.check_subscription(pattern, is_pattern=True)
-        self._backend = backend
-        self._cursor = MessageCursor(backend, poll.channels, poll.patterns)
-        self._is_open = self._is_closed = False
-        self._lock = trio.Lock()
-        self._poll_scope = trio.CancelScope()
-
-    async def answer(self, poll: MessagePoll) -> bytes:
-        """Return the messages that arrive in time, the position after them, and the cluster's id.
-
-        Raises:
-            MessagesLost: the next message may be missing.
-            NoLeader: this member has lost contact with its cluster, or the subscription can't be opened.
-        """
-        self._poll_scope.cancel()  # The client has abandoned any earlier poll.
-        scope, cursor = trio.CancelScope(), self._cursor
-        self._poll_scope = scope
-        messages: list[Publication] = []
-        async with self._lock:
-            if not self._is_open:
-                # ``MessagesLost`` would hide a worker for some seconds, and its channels carry no messages.
-                is_worker = not poll.patterns and all(map(is_worker_channel, poll.channels))
-                await cursor.open(None if is_worker else poll.position)
-                self._is_open = True
-            if self._is_closed:
-                cursor.close()
-            cluster_id, position = self._backend.watchers.cluster_id, poll.position or cursor.position
-            if poll.cluster_id not in (None, cluster_id):
-                raise MessagesLost("the client is now connected to a different cluster: subscribe again")
-            with scope, trio.move_on_after(min(poll.wait_ns, KEEP_ALIVE_NS) / 1e9):
-                while poll.position is not None and not scope.cancel_called and not self._is_closed:
-                    # Only the client's own position may discard messages, because this reply can be lost.
-                    messages, position = cursor.read(poll.position)
-                    if messages:
-                        break
-                    if not cursor.in_contact:
-                        raise NoLeader("this member has lost contact with its cluster; subscribe on another member")
-                    await cursor.wait()
-        if not messages and poll.position is not None and not scope.cancel_called:
-            messages, position = cursor.read(poll.position)  # Report the newest position.
-        return msgspec.msgpack.encode(([message[:5] for message in messages], position, cluster_id))
-
-    def close(self) -> None:
-        """End the subscription, and any poll that is waiting."""
-        self._is_closed = True
-        self._cursor.close()
 
 
 class RpcMessageSource:

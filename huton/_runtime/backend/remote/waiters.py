@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
-from huton._runtime.backend.waiting.waiters import Waiter
 from huton._runtime.eventloop.coroutines import Coroutine
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.errors import Overloaded
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.connection import RpcConnection
+    from huton._runtime.backend.waiting.waiters import Waiter
     from huton._runtime.node.local_node import LocalNode
     from huton._runtime.rpc.server import Reply
 

@@ -9,11 +9,10 @@ from typing import Final
 import msgspec
 import trio
 
-from huton._runtime.backend.changes import Batch
+from huton._runtime.backend.changes import KEEP_ALIVE_NS, Batch
 from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton._runtime.backend.monitoring.status import NodeStatus
 from huton._runtime.backend.remote.connection import RpcConnection, WatchPosition, position_after
-from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.wire.rpc import ClientWelcome
 from huton.errors import Fenced

@@ -26,6 +26,11 @@ class IndexOrder:
             known = self._positions[key] = value, self._definition.position(key, value, parse_value(key, value))
         return known[1]
 
+    def range_up_to(self, query: FindQuery, last: KeyValue) -> tuple[bytes, bytes]:
+        """Return the part of the range of *query* that ends with the stored entry *last*."""
+        position = self.position(last.key, last.value)
+        return (position, query.stop) if query.reverse else (query.start, position + b"\0")
+
     def select(
         self, query: FindQuery, stored: Sequence[KeyValue], merged: Iterable[KeyValue]
     ) -> tuple[Found, IndexUnchanged]:

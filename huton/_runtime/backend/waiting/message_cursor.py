@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from huton._runtime.backend.interface import MessagePosition
 from huton._runtime.backend.submit import WatchBackend, linearizable_state, require_version
 from huton.core.kv.redis.command_table import CALLS_SINCE
 from huton.core.replica.change_history import ChangeHistory
@@ -12,9 +13,6 @@ from huton.core.replica.channels import Publication
 from huton.core.replica.subscribers import Subscriber
 from huton.core.replica.watchers import Watchers
 from huton.errors import MessagesLost
-
-NAMES_MAX: Final = 1_000
-"""The maximum number of channels, and of patterns, in one subscription."""
 
 BATCH_MESSAGES: int = 1_000
 BATCH_BYTES: Final = 1 << 20
@@ -24,9 +22,6 @@ LOST_MESSAGE: Final = (
     "the subscription has missed messages, because its consumer or its member fell too far behind: "
     "read the current state, and subscribe again"
 )
-
-MessagePosition = tuple[int, int]
-"""The revision and the ordinal (see ``Publication``) from which a subscription continues. It is valid on any member."""
 
 
 class MessageBackend(WatchBackend, Protocol):

@@ -28,9 +28,6 @@ from huton.core.statemachine import OMITTED
 from huton.core.statemachine import ChangeRecord as RecordedChange
 from huton.errors import Fenced, NoLeader
 
-KEEP_ALIVE_NS: Final = 4_000_000_000
-"""An idle watch stream sends a keep-alive after this long, so that its client gets data at least every 5 seconds."""
-
 NO_CONTACT_MESSAGE: Final = "this member has lost contact with its cluster; resume the watch on another member"
 
 PAGE_KEYS: Final = 1_000

@@ -4,30 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import attrs
 import msgspec
 from trio.to_thread import run_sync  # noqa: TID251  # a remote client has no Env, and is never simulated
 
-from huton._runtime.backend.interface import TransactionBackend
-from huton._runtime.backend.replica_backend import LocalReplica, ReplicaBackend
-from huton._runtime.backend.submit import linearizable_state, submit
+from huton._runtime.backend.interface import NodeBackend, TransactionBackend
+from huton._runtime.backend.submit import submit
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from huton._runtime.backend.ttl import ttl_ns
-from huton._runtime.eventloop.slices import TaskRunner
 from huton._runtime.runs import trees
 from huton._runtime.runs.store import RunStore
-from huton._util.pacing import pace
 from huton.core.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
-from huton.core.kv.machine import KeyValue
-from huton.core.kv.queries import HoldersQuery, LimitsQuery, Query, QueueCountsQuery, ReadContext, UnblockedJobsQuery
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, UnblockedJobsQuery
 from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, PurgeQueue, PutJobs
 from huton.core.kv.queues.fields import BATCH_JOBS_MAX, JobSettings
 from huton.core.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
 from huton.core.kv.results import DeleteResult, JobsResult
-from huton.core.statemachine import StateReader
 from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied, RequestError, WrongType
+
+if TYPE_CHECKING:  # Clients load this module too.
+    from huton._runtime.backend.replica_backend import ReplicaBackend
 
 T = TypeVar("T")
 C = TypeVar("C", PutJobs, DeleteJobs, ChangeLimits)
@@ -50,10 +49,10 @@ TRIES: Final = 20
 """How often a change is tried before its ``Conflict`` with the runs' workers is raised."""
 
 
-async def purge_queue(backend: TransactionBackend, name: bytes, now: float) -> int:
+async def purge_queue(backend: NodeBackend | ReplicaBackend, name: bytes, now: float) -> int:
     """Delete the unblocked jobs of the queue *name*, and return their number. If they belong to runs, fail those."""
     queue, found = name.decode(errors="replace"), []
-    for runs in [_Runs(backend, queue[:end], now) for end, character in enumerate(queue) if character == "/"]:
+    for runs in [Runs(backend, queue[:end], now) for end, character in enumerate(queue) if character == "/"]:
         with suppress(InvalidRequest, PermissionDenied):  # Workers find such runs too, once the queue is empty.
             found.append((runs, await trees.runs_with_jobs(runs, queue)))
     if found and await _needs_batches(backend, name):
@@ -104,10 +103,10 @@ async def _without_job(backend: TransactionBackend, name: bytes, runs: list[tupl
     return found
 
 
-class _Runs:
+class Runs:
     """The runs in *bucket* at the time *now*. See ``huton._runtime.runs.trees.Access``."""
 
-    def __init__(self, backend: TransactionBackend, bucket: str, now: float) -> None:
+    def __init__(self, backend: NodeBackend | ReplicaBackend, bucket: str, now: float) -> None:
         self._backend: Final = backend
         self._bucket: Final = bucket
         self._now: Final = now
@@ -126,7 +125,7 @@ class _Runs:
     async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
         buffer = TransactionBuffer(self._backend, None)
         await buffer.begin()
-        if isinstance(self._backend, ReplicaBackend):
+        if not self._backend.is_remote:
             result = self._apply(change, buffer)
         else:  # Remote reads block, and the event loop may have to renew leases or even run the node meanwhile.
             result = await run_sync(self._apply, change, buffer, abandon_on_cancel=True)
@@ -136,25 +135,6 @@ class _Runs:
     def _apply(self, change: Callable[[RunStore], T], buffer: TransactionBuffer) -> T:
         with _reporting_damage():
             return change(RunStore(_Transaction(buffer), self._bucket, self._now, _Transaction.change_limit))
-
-
-class LocalRuns(_Runs):
-    """Reads in slices, because a workflow with thousands of steps would otherwise delay the node's heartbeats."""
-
-    def __init__(self, replica: LocalReplica, bucket: str, now: float) -> None:
-        super().__init__(ReplicaBackend(replica), bucket, now)
-        self._replica: Final = replica
-
-    async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
-        def prepare(reader: StateReader) -> tuple[TransactionBuffer, T]:
-            buffer = TransactionBuffer(_FixedStateBackend(self._replica, reader), None)
-            buffer.is_open = True
-            return buffer, self._apply(change, buffer)
-
-        await linearizable_state(self._replica)
-        buffer, result = await TaskRunner().read(self._replica.state, prepare)
-        await buffer.commit()
-        return result
 
 
 @contextmanager
@@ -173,18 +153,6 @@ def _checked(command: C) -> C:
     """Check the bounds of a command whose fields come from a stored record."""
     COMMAND_DECODER.decode(encode_command(command))
     return command
-
-
-class _FixedStateBackend(ReplicaBackend):
-    """Serves all reads of a transaction from *reader*, which does not change. The commit checks them."""
-
-    def __init__(self, replica: LocalReplica, reader: StateReader) -> None:
-        super().__init__(replica)
-        self._context: Final = ReadContext(reader, reader.cluster_time)
-
-    def query_at(self, query: Query[T], revision: int) -> T:
-        pace()
-        return query.evaluate(self._context)
 
 
 @attrs.frozen
