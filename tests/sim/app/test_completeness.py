@@ -105,7 +105,7 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
 
     for query in queries:
         spy_on(query, "evaluate")
-    spy_on(BeginTimeline, "execute")  # Restored instances apply it, so the cluster's log lacks it.
+    unused.remove(BeginTimeline)  # The simulated archive has one timeline; see tests/guarantees/restore_on_start.
     # The seeds do not depend on the shares of the mix, which change with each new profile.
     profiles = ("all-features", "apps", "archives", "indexes", "jobs", "limiters", "pops")
     assert set(profiles) <= {profile for rotation in ROTATIONS for profile in rotation.profiles}
