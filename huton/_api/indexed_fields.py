@@ -15,7 +15,7 @@ from typing_extensions import ReadOnly
 
 from huton._api.typed_codec import inspect_type, read_aliases
 from huton._api.values.classes import field_types, is_url, layout_of
-from huton._api.values.pydantic_models import is_field_info, is_model
+from huton._api.values.pydantic_models import is_field_info, is_model, resolved_fields
 from huton._util.system.annotations import lazy_type
 from huton.core.kv.indexes.fields import Kind
 
@@ -44,7 +44,8 @@ def describe_field(cls: Any, name: str, *, by_alias: bool) -> tuple[list[str], K
     stored = _model_fields(cls, by_alias) if is_model(cls) else _other_fields(cls)
     if name not in stored:
         raise TypeError(f"{cls.__name__} stores no field {name!r}: expected one of {', '.join(map(repr, stored))}")
-    (names, default), annotation = stored[name], field_types(get_origin(cls) or cls)[name]
+    names, default = stored[name]
+    annotation = default.annotation if is_model(cls) else field_types(get_origin(cls) or cls)[name]
     types = set(leaf_types(annotation))
     kinds = {_kind_of(each) for each in types - {NoneType, msgspec.UnsetType}}
     if len(kinds) != 1 or (kind := kinds.pop()) is None:
@@ -65,7 +66,7 @@ def _model_fields(cls: Any, by_alias: bool) -> dict[str, tuple[list[Any], Any]]:
         raise TypeError(f"cannot index {cls.__name__}, which is not stored as a JSON object")
     return {
         name: ([each for each in read_aliases(field) if by_alias and each not in (None, name)] + [name], field)
-        for name, field in cls.model_fields.items()
+        for name, field in resolved_fields(cls).items()
         if not field.exclude
     }
 

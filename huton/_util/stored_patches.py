@@ -37,7 +37,10 @@ _MARKER: Final = b"\t\r\r\t"
 _SPACES: Final = [bytes(each) for each in product(b" \t\n\r", repeat=4)]
 _DIGITS: Final = bytes.maketrans(b" \t\n\r", b"0123")
 _PLAIN_START: Final = _MARKER + _SPACES[ord("[")]
-_NOT_FINITE: Final = re.compile(rb'"(?!replace")([^"]*)"[:,](?:\["replace",)?(?:NaN|-?Infinity)')
+# A bracket, or a string with any NaN or infinity that the patch gives to that name.
+_TOKEN: Final = re.compile(
+    rb'(\["items"(?=,\[\[)|[][{}])|"((?:[^"\\]|\\.?)*)"?(?=(?::|[:,]\["replace",)(NaN|-?Infinity)|)'
+)
 
 
 def has_patch(data: bytes) -> bool:
@@ -74,12 +77,21 @@ def appended_patch(data: bytes) -> bytes | None:
 
 @lru_cache(1)  # Many indexes may ask about one value, whose work counts only once.
 def non_finite_names(data: bytes) -> frozenset[bytes]:
-    """Return the names to which an uncompressed patch after the JSON *data* gives NaN or infinity, at any depth.
+    """Return the top-level names to which an uncompressed patch after the JSON *data* gives NaN or infinity.
 
     Indexes use this function, so its results must never change, or depend on a version of zlib.
     """
     is_plain = data.startswith(_PLAIN_START, len(data.rstrip()))
-    return frozenset(_NOT_FINITE.findall(appended_patch(data) or b"") if is_plain else ())
+    text = (appended_patch(data) if is_plain else None) or b""
+    names, levels = set(), [0]  # For each open bracket, the number of records and dicts that the patch has entered.
+    for bracket, name, number in _TOKEN.findall(text) if b"NaN" in text or b"Infinity" in text else ():
+        if bracket in (b"]", b"}"):
+            del levels[max(1, len(levels) - 1) :]
+        elif bracket:
+            levels.append(levels[-1] + (bracket != b"["))
+        elif number and levels[-1] == 1:
+            names.add(name)
+    return frozenset(names)
 
 
 def inserted_patch(data: bytes) -> bytes | None:

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin, is_typeddict
 import attrs
 import msgspec
 
-from huton._api.values.pydantic_models import is_model
+from huton._api.values.pydantic_models import is_model, resolved_fields
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
 from huton._util.system.annotations import attribute_types, lazy_type
@@ -201,7 +201,7 @@ class _StructLayout(Layout):
 
 class _ModelLayout(Layout):
     def __init__(self, kind: Any) -> None:
-        self._declared: Final[Mapping[str, Any]] = kind.model_fields
+        self._declared: Final[Mapping[str, Any]] = resolved_fields(kind)
         self._private: Final[Mapping[str, Any]] = getattr(kind, "__private_attributes__", {})
         hidden = [*self._private, *(name for name, field in self._declared.items() if field.exclude)]
         super().__init__(kind, [*self._declared, *self._private, EXTRA], hidden)
@@ -295,7 +295,7 @@ class _ModelLayout(Layout):
 def field_types(kind: Any) -> Mapping[str, Any]:
     """Return the annotations of the fields of a record or a ``TypedDict``."""
     if is_model(kind):
-        return {name: field.annotation for name, field in kind.model_fields.items()}
+        return {name: field.annotation for name, field in resolved_fields(kind).items()}
     return attribute_types(kind)
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
@@ -36,6 +37,14 @@ def is_field_info(default: object) -> bool:
     return isinstance(default, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
 
 
+def resolved_fields(kind: Any) -> Mapping[str, Any]:
+    """Return the fields of the model *kind*. By itself, pydantic resolves forward references only when it validates."""
+    with suppress(Exception):  # The model's first use reports the problem.
+        kind.model_rebuild(raise_errors=False)
+    fields: Mapping[str, Any] = kind.model_fields
+    return fields
+
+
 def has_serializer(kind: Any, name: str) -> bool:
     """Return whether the model *kind* has its own way to write the field *name*, or all of its fields."""
     decorators, field = kind.__pydantic_decorators__, kind.model_fields[name]
@@ -43,7 +52,8 @@ def has_serializer(kind: Any, name: str) -> bool:
         return True
     if any(name in each.info.fields or "*" in each.info.fields for each in decorators.field_serializers.values()):
         return True
-    config = {"json_encoders": kind.model_config.get("json_encoders"), "arbitrary_types_allowed": True}
+    config = {key: value for key, value in kind.model_config.items() if key in ("json_encoders", "regex_engine")}
+    config["arbitrary_types_allowed"] = True
     parts = [sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation(), config=config).core_schema]
     for part in parts:
         if isinstance(part, dict) and (part.get("type") == "json" or _is_rewriting(part.get("serialization"))):

@@ -307,6 +307,55 @@ def test_only_nan_in_the_indexed_field_is_refused_however_long_the_patch_is():
         run_now(bucket.set("key", Reading(nan, history=[inf] * 100)))
 
 
+@pytest.mark.parametrize("maker", ["dataclass", "typed dict"])
+@pytest.mark.parametrize("other", [{"limit": inf}, {"x": nan}, ("text", inf), '"x":NaN', Reading(-inf)])
+def test_none_is_accepted_beside_a_nested_nan(maker, other):
+    fields = {"x": float | None, "other": Any}
+    cls = TypedDict("Row", fields) if maker == "typed dict" else make_dataclass("Row", fields.items())
+    bucket, index = indexed(cls, "x")
+    run_now(bucket.set("key", cls(x=None, other=(other,) if isinstance(other, str) else other)))
+
+    assert found(bucket, index, None) == ["key"]
+    with pytest.raises(huton.CommandFailed, match="NaN"):
+        run_now(bucket.set("key", cls(x=nan, other=other)))
+
+
+@pytest.mark.parametrize("maker", ["dataclass", "model"])
+def test_nan_is_refused_in_a_subclass_whose_patch_replaces_the_whole_value(maker):
+    bucket, _ = indexed(cls := MAKERS[maker](float | None), "x")
+
+    with pytest.raises(huton.CommandFailed, match="NaN"):
+        run_now(bucket.set("key", type("Special", (cls,), {})(x=nan)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "config"),
+    [
+        (Annotated[str, pydantic.Field(pattern="(?!blue)[a-z]+")], {"regex_engine": "python-re"}),
+        (Color, {"use_enum_values": True}),
+    ],
+)
+def test_a_configuration_that_rewrites_nothing_is_accepted(kind, config):
+    bucket, index = indexed(cls := pydantic.create_model("Row", x=kind, __config__=config), "x")
+    run_now(bucket.set("key", cls(x="red")))
+
+    assert found(bucket, index, "red") == ["key"]
+
+
+@pytest.mark.parametrize("is_opened_early", [False, True])
+def test_a_model_may_name_a_class_that_is_defined_after_it(is_opened_early, monkeypatch):
+    class Row(pydantic.BaseModel):
+        x: "Later"  # noqa: F821
+
+    if is_opened_early:
+        new_bucket(Row)
+    monkeypatch.setitem(globals(), "Later", Color)
+    bucket, index = indexed(Row, "x")
+    run_now(bucket.set("key", Row(x=Color.RED)))
+
+    assert found(bucket, index, Color.RED) == ["key"]
+
+
 def test_an_alias_path_matters_only_to_the_codec_that_reads_it():
     indexed(Hidden, "path")
     with pytest.raises(TypeError, match="alias path"):

@@ -105,3 +105,24 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
 def test_huton_imports_none_of_the_libraries() -> None:
     program = "import sys, huton._api.memoize.decorator; assert not {'pydantic', 'numpy', 'pandas'} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_subclass_of_a_class_that_is_defined_after_its_use_runs_its_hook(pydantic, monkeypatch) -> None:
+    class Wallet(pydantic.BaseModel):
+        card: "LaterCard"  # noqa: F821
+
+    class Card(pydantic.BaseModel):
+        number: str
+
+    class Checked(Card):
+        def model_post_init(self, _):
+            checked.append(self.number)
+
+    checked = []
+    monkeypatch.setitem(globals(), "LaterCard", Card)
+    coder = make_coder(None, Wallet, None)
+    data = coder.encode(Wallet(card=Checked(number="1")))
+    checked.clear()
+
+    assert type(coder.decode(b"key", data).card) is Checked
+    assert checked == ["1"]
