@@ -136,6 +136,8 @@ class Enqueues:
                     if is_alone:
                         return True
                     times.append(time.time())
+        if self._attempt.new_steps is not None and not self._attempt.is_guarded:
+            return False  # A dry run would stop at the call, and so miss the wait at which 0.8.0 has left the run.
         if not times:
             self._replay_log.put(f"optional/{name}", KEYED)
         return max(times) > since + (task.options.retention or inf) if times else None

@@ -9,6 +9,8 @@ import pytest
 
 import huton
 import huton.sync
+from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._replay import Replayer
 from tests.compatibility.released import strict_runs
 from tests.compatibility.released.strict_runs import UNFINISHED, command, run_of, tasks
 from tests.support.releases import create_released_directory, released_python
@@ -35,6 +37,9 @@ def test_frozen_runs_finish_without_repeating_an_effect(tmp_path, monkeypatch):
         sample = SAMPLE.read_text().replace("17991593", "16991593")  # Its times must be in the past on any clock.
         for name, records in json.loads(sample).items():
             node.bucket(name).set_many({key: value.encode() for key, value in records.items()})
+        replayer = Replayer(tasks, ASYNCIO, DEADLINE_S)
+        verdicts = {name: replayer.check(run_of(name).id).verdict for name in UNFINISHED if name.startswith("keyed")}
+        assert verdicts == dict.fromkeys(verdicts, "same")
         for event in ("first", "second"):
             command(event)
         check_effects(node)
