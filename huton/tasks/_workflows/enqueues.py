@@ -27,7 +27,7 @@ from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
 from huton.tasks._workflows.branches import Branches
-from huton.tasks._workflows.history import History, Order
+from huton.tasks._workflows.history import History
 from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks.errors import ReplayMismatch
 from huton.tasks.task import Task
@@ -154,10 +154,12 @@ class Enqueues:
             elif block := first_due(blocks):
                 self._blocks.unwind(block)
             recorded.expect(None)
-        for saved in sorted(self._expected.pop(name, ()), key=self._order_of):
+        expected = self._expected.pop(name, ())
+        orders = {each: found[0] for each in expected if (found := self._history.find("transact", each))}
+        for saved in sorted(orders, key=orders.__getitem__):
             if branches is not None and saved in self._unrepeated[task]:
                 # Until that turn, another branch can repeat the saved call, or cancel this one.
-                await branches.turn(self._order_of(saved), within=blocks)
+                await branches.turn(orders[saved], within=blocks)
             if saved in self._unrepeated[task]:
                 problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
                 advice = "If the code has changed, restore it. Otherwise use context.start, or compute them in a step"
@@ -182,11 +184,6 @@ class Enqueues:
 
     def _recorded_outcome(self, name: str) -> RecordedOutcome:
         return RecordedOutcome(self._attempt, self._replay_log, "enqueue", name, 1)
-
-    def _order_of(self, saved: str) -> Order:
-        found = self._history.find("transact", saved)
-        assert found is not None
-        return found[0]
 
 
 def arguments_to_keep(task: Task[..., Any], call: Call, limit: int = KEPT_CHARACTERS_MAX) -> dict[str, Any] | None:
