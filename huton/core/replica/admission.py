@@ -9,9 +9,9 @@ claims of the proposals that it has not applied yet.
 3. If a command does not fit, the leader writes a checkpoint, which may free space, and repeats the trial.
 4. The leader appends the proposal without the commands that still do not fit. Their callers get ``StorageFull``.
 
-The room is also limited to what a quorum has reported, and to the address space of every member, because a member that
-runs out of that in a command must stop. Only the leader decides, and the log contains ordinary entries, so members of
-any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
+The room is also limited to what a quorum has reported. Each entry must fit the address space of every connected member,
+because a member that runs out of that in a command must stop. Only the leader decides, and the log contains ordinary
+entries, so members of any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
 """
 
 from __future__ import annotations
@@ -47,6 +47,9 @@ from huton.errors import StorageError
 ROOM_BYTES_MIN: int = 64 << 10
 """Commands that need no more than this in total are left to the reserve, until the disk counts as full."""
 
+ENTRY_ROOM_BYTES_MIN: int = 10 << 20
+"""An entry of this size is left to the margin in a peer's address space, so that no peer can block ordinary writes."""
+
 MEMORY_FACTOR: Final = 3
 """Until a checkpoint ends, its data is in the address space three times: in the overlay, as new pages, and mapped."""
 
@@ -74,6 +77,7 @@ class Room:
 
     Attributes:
         data: for new records, as far as the quota and the address space limit them.
+        entry: for the new records of one entry, as far as the address space of the peers limits them.
         disk: for new records and log entries. They may use a quarter of the reserve, so that deletes keep working.
         pages: for these and the pages that a checkpoint copies, which the next one frees again.
         stored: the size of the state, which bounds those copies.
@@ -81,15 +85,21 @@ class Room:
     """
 
     data: int
+    entry: int
     disk: int
     pages: int
     stored: int
     page: int
 
-    def fits(self, log_bytes: int, size: int, records: int) -> bool:
-        """Return whether there is room for *records* changes of *size* bytes, and for *log_bytes* of commands."""
+    def fits(self, earlier: int, log_bytes: int, size: int, records: int) -> bool:
+        """Return whether there is room for *records* changes of *size* bytes, and for *log_bytes* of commands.
+
+        *earlier* is the part of *size* that belongs to earlier entries.
+        """
         if size + log_bytes <= ROOM_BYTES_MIN:
             return True
+        if size - earlier > self.entry:
+            return False
         copied = min(self.stored, records * self.page) + WRITE_OVERHEAD_PAGES * self.page
         return size <= self.data and size + log_bytes <= self.disk and size + log_bytes + copied <= self.pages
 
@@ -120,6 +130,7 @@ class Admission:
         held_bytes: their total size.
         rejected: proposals without any room that could not be shortened. The caller must answer and remove them.
         trial: the trial that runs in slices, if any.
+        reachable: the connected peers.
     """
 
     def __init__(self, raft: Raft, applied: AppliedState, request_checkpoint: Callable[[], None]) -> None:
@@ -127,6 +138,7 @@ class Admission:
         self.held_bytes = 0
         self.rejected: Final[list[RequestId]] = []
         self.trial: Computation[list[Verdict]] | None = None
+        self.reachable: dict[NodeId, None] = {}
         self._raft: Final = raft
         self._applied: Final = applied
         self._request_checkpoint: Final = request_checkpoint
@@ -147,9 +159,8 @@ class Admission:
         self._capacities: dict[NodeId, int] = {}
         self._quorum_capacity = UNLIMITED
         self._quorums: object = None
-        # The room that each peer's address space leaves for one command, and the least of these.
+        # The room that each peer's address space leaves for one entry, if that is limited.
         self._memories: dict[NodeId, int] = {}
-        self._least_memory = UNLIMITED
         self._reported_index = -1
         # The last entry that has added much data, and the unsaved bytes after the last entry.
         self._large_index = self._unsaved = 0
@@ -253,9 +264,9 @@ class Admission:
 
     def on_report(self, peer: NodeId, report: StateReport) -> None:
         """Record the room that *peer* has reported."""
-        self._memories = {id: size for id, size in self._memories.items() if id in self._raft.peers}
-        self._memories[peer] = UNLIMITED if report.memory is None else report.memory // MEMORY_FACTOR
-        self._least_memory = min(self._memories.values())
+        self._memories = {id: size for id, size in self._memories.items() if id in self._raft.peers and id != peer}
+        if report.memory is not None:
+            self._memories[peer] = max(report.memory // MEMORY_FACTOR, ENTRY_ROOM_BYTES_MIN)
         if (report.applied < self._large_index and peer in self._capacities) or (space := self._measure()) is None:
             return
         stored = space.state_used + self._applied.overlay.bytes_total
@@ -330,6 +341,14 @@ class Admission:
                 self._quorum_capacity = min(self._quorum_capacity, capacities[(len(voters) - 1) // 2])
         return self._quorum_capacity - stored
 
+    def _entry_room(self) -> int:
+        """Return how much one entry may add, for the connected member with the least address space."""
+        room = UNLIMITED
+        for peer, size in self._memories.items():
+            if peer in self.reachable and peer in self._raft.peers:
+                room = min(room, size)
+        return room
+
     def _claim_for(self, growth: Growth, commands: Sequence[bytes], size: int) -> int:
         """Return an upper bound on the effects of *commands* if that fits, and otherwise -1."""
         try:
@@ -338,7 +357,9 @@ class Admission:
             return 0  # Writing the entry reports the error.
         unsaved = self._applied.overlay.bytes_total
         bound = growth.bound(commands, size, space.state_used + unsaved)
-        room = min(self._free_memory() // MEMORY_FACTOR, self._least_memory)
+        if self._memories and bound > self._entry_room():
+            return -1
+        room = self._free_memory() // MEMORY_FACTOR
         if not self._raft.disk_full:  # Otherwise the Raft core accepts only deletes.
             room = min(room, space.state + space.reserve // 4, self._quorum_room(space.state_used))
         room -= 2 * unsaved
@@ -362,6 +383,7 @@ class Admission:
         copied = min(space.state_used, self._applied.overlay.changes_total * space.page)
         return Room(
             data=min(space.state + space.reserve, self._free_memory() // MEMORY_FACTOR) - unsaved,
+            entry=self._entry_room(),
             disk=space.disk - space.reserve * 3 // 4 - unsaved,
             pages=space.disk - floor_bytes(space) - unsaved - copied,
             stored=space.state_used,
@@ -369,7 +391,7 @@ class Admission:
         )
 
     def _has_memory(self, allocated: int) -> bool:
-        return self._free_memory() > 0 and allocated // MEMORY_FACTOR <= self._least_memory
+        return self._free_memory() > 0 and allocated // MEMORY_FACTOR <= self._entry_room()
 
     def _start_trial(self, growth: Growth) -> None:
         """Try the held proposals at once, or start ``trial`` if that takes long."""
@@ -377,7 +399,7 @@ class Admission:
         entries = [decode_commands(data) or [] for _, data in self.held]
         space, unsaved = self._free_space(), applied.overlay.bytes_total
         room = self._own_room(space, 2 * unsaved)
-        room.data = min(room.data, self._quorum_room(space.state_used + unsaved), self._least_memory)
+        room.data = min(room.data, self._quorum_room(space.state_used + unsaved))
         try_all = partial(self._try_all, growth, entries, room)
         try:
             if pacer is not None:
@@ -408,19 +430,18 @@ class Admission:
         trial = growth.start_trial(state, room.page, self._has_memory)
         revisions, index = self._applied.revisions, self._raft.log.last_index
         revision, log_bytes = max(revisions.last, index), 0
-        size_max = max(min(room.data, room.disk), ROOM_BYTES_MIN)
+        size_max = max(min(room.data, room.entry, room.disk), ROOM_BYTES_MIN)
         verdicts: list[Verdict] = []
         for groups in entries:
             verdict, position, work, start = Verdict([], [], 0), 0, 0, trial.size + log_bytes
+            fits = partial(room.fits, trial.size)
             for id, acked_below, commands in groups:
                 session, admitted = self._applied.sessions.find(id), []
                 for sequence, command in commands:
                     context = ApplyContext(index, self._raft.cluster_time, revision + 1, revisions.version)
                     context.earlier_work = work
                     is_repeated = session is not None and sequence <= session.last_sequence
-                    if is_repeated or trial.run(
-                        context, command, size_max, partial(room.fits, log_bytes + len(command))
-                    ):
+                    if is_repeated or trial.run(context, command, size_max, partial(fits, log_bytes + len(command))):
                         admitted.append((sequence, command))
                         revision, work, log_bytes = revision + 1, work + context.work, log_bytes + len(command)
                     else:

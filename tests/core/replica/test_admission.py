@@ -21,7 +21,14 @@ from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.raft.effects import PersistSnapshot, SendSnapshot
-from huton.core.raft.events import DiskSpaceChanged, SnapshotReceived, SnapshotSent, TransferLeadership
+from huton.core.raft.events import (
+    ChangeMembers,
+    DiskSpaceChanged,
+    PeerUnreachable,
+    SnapshotReceived,
+    SnapshotSent,
+    TransferLeadership,
+)
 from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId
 from huton.core.replica import ApplySlice, CheckpointDeferred, LocalReadReady, Replica, ReplicaConfig, Submit, applier
 from huton.core.replica.driver_interface import SnapshotPersisted
@@ -260,6 +267,27 @@ def test_every_member_must_have_the_address_space_for_a_command(command: Command
     cluster.memories[small] = 3 * ROOM
     cluster.settle()
     assert cluster.outcomes(cluster.write(leader, command) + cluster.write(leader, script(1))) == [False, True]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_the_address_space_of_a_member_that_is_gone_does_not_count(is_removed: bool) -> None:
+    cluster = QuotaCluster(10 * ROOM, 10 * ROOM, 10 * ROOM)
+    leader, other, small = cluster.order
+    cluster.memories[small] = 3 * ROOM
+    cluster.settle()
+    cluster.step(leader, ChangeMembers(RequestId(99), (), (other, small)) if is_removed else PeerUnreachable(small))
+    cluster.settle()
+    assert cluster.outcomes(cluster.write(leader, script(6))) == [True]
+
+
+def test_a_member_without_address_space_blocks_no_ordinary_write() -> None:
+    cluster = QuotaCluster(10 * ROOM, 10 * ROOM, 10 * ROOM)
+    leader, _, small = cluster.order
+    cluster.memories[small] = 0
+    cluster.settle()
+    delete = ScriptCall(b"b", (b"EVAL", b"return redis.call('DEL', 'first')", b"0"), only_frees=True)
+    commands = [*[Set(b"b", b"%d" % number, bytes(8 * MIB)) for number in range(3)], delete, rows(100)]
+    assert cluster.outcomes([cluster.write(leader, command)[0] for command in commands]) == [True] * 5
 
 
 def test_the_memory_of_a_member_without_room_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -50,7 +50,7 @@ class Comparison:
         is_copy_in_doubt: whether the state is a copy that the connected voters may still refute, or that differs.
         needs_checkpoint: set when a scan has judged a copy. The replica clears it, and stores the outcome.
         scans: the last finished scan of each member, including this one.
-        room_to_report: returns ``StateReport.room``.
+        add_room: returns a report with this member's room.
     """
 
     def __init__(self, config: ReplicaConfig, raft: Raft, applied: AppliedState, reachable: dict[NodeId, None]) -> None:
