@@ -35,6 +35,11 @@ def _find_set(settings: Mapping[str, str], names: Sequence[str]) -> list[str]:
     return [name for name in names if settings.get(name, "null") != "null"]
 
 
+def opens_a_port(settings: Mapping[str, str], node: Mapping[str, str]) -> bool:
+    """Return whether *settings* would leave a port open without a secret that the settings *node* have."""
+    return Deployment("", 0, dict(node), frozenset(node)).find_missing_secret(settings) is not None
+
+
 def find_backup_target(settings: Mapping[str, str]) -> str | None:
     """Return the directory or the URL of the backups in the result of ``describe_settings``, if any."""
     values = [settings.get(name, "null") for name in ("backup_dir", "backup_url")]
