@@ -9,7 +9,7 @@ claims of the proposals that it has not applied yet.
 3. If a command does not fit, the leader writes a checkpoint, which may free space, and repeats the trial.
 4. The leader appends the proposal without the commands that still do not fit. Their callers get ``StorageFull``.
 
-The room is also limited to what a quorum has reported. Each entry must fit the address space of every connected member,
+The room is also limited to what a quorum has reported. Each entry must fit the address space of every active member,
 because a member that runs out of that in a command must stop. Only the leader decides, and the log contains ordinary
 entries, so members of any version agree. A member with less room than that relies on ``AppliedState.is_stalled``.
 """
@@ -49,6 +49,9 @@ ROOM_BYTES_MIN: int = 64 << 10
 
 ENTRY_ROOM_BYTES_MIN: int = 10 << 20
 """An entry of this size is left to the margin in a peer's address space, so that no peer can block ordinary writes."""
+
+SILENT_TIMEOUTS: Final = 5
+"""The address space of a peer counts until it has not replied for this many election timeouts."""
 
 MEMORY_FACTOR: Final = 3
 """Until a checkpoint ends, its data is in the address space three times: in the overlay, as new pages, and mapped."""
@@ -130,7 +133,6 @@ class Admission:
         held_bytes: their total size.
         rejected: proposals without any room that could not be shortened. The caller must answer and remove them.
         trial: the trial that runs in slices, if any.
-        reachable: the connected peers.
     """
 
     def __init__(self, raft: Raft, applied: AppliedState, request_checkpoint: Callable[[], None]) -> None:
@@ -138,7 +140,6 @@ class Admission:
         self.held_bytes = 0
         self.rejected: Final[list[RequestId]] = []
         self.trial: Computation[list[Verdict]] | None = None
-        self.reachable: dict[NodeId, None] = {}
         self._raft: Final = raft
         self._applied: Final = applied
         self._request_checkpoint: Final = request_checkpoint
@@ -342,10 +343,11 @@ class Admission:
         return self._quorum_capacity - stored
 
     def _entry_room(self) -> int:
-        """Return how much one entry may add, for the connected member with the least address space."""
-        room = UNLIMITED
+        """Return how much one entry may add, for the active member with the least address space."""
+        room, state = UNLIMITED, self._raft.state
+        since = state.cluster_time - SILENT_TIMEOUTS * state.config.election_timeout_ns
         for peer, size in self._memories.items():
-            if peer in self.reachable and peer in self._raft.peers:
+            if peer in state.progress and state.progress[peer].last_contact_at > since:
                 room = min(room, size)
         return room
 

@@ -186,7 +186,7 @@ class Replica:
         )
         self.watchers.subscriber_counter = self._subscriber_counter
         self.comparison: Final = Comparison(config, self.raft, applied, self._requests.reachable)
-        self.comparison.add_room, self.admission.reachable = self.admission.add_room, self._requests.reachable
+        self.comparison.add_room = self.admission.add_room
         self.autopilot: Final = Autopilot(config.autopilot, self.raft, self.comparison, self._requests.reachable, epoch)
         self.shipped: tuple[NodeId, str] | None = None
         # This node's proposals that are committed but not yet applied: local attempts and forwarded requests.

@@ -21,14 +21,7 @@ from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.raft.effects import PersistSnapshot, SendSnapshot
-from huton.core.raft.events import (
-    ChangeMembers,
-    DiskSpaceChanged,
-    PeerUnreachable,
-    SnapshotReceived,
-    SnapshotSent,
-    TransferLeadership,
-)
+from huton.core.raft.events import ChangeMembers, DiskSpaceChanged, SnapshotReceived, SnapshotSent, TransferLeadership
 from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId
 from huton.core.replica import ApplySlice, CheckpointDeferred, LocalReadReady, Replica, ReplicaConfig, Submit, applier
 from huton.core.replica.driver_interface import SnapshotPersisted
@@ -275,8 +268,13 @@ def test_the_address_space_of_a_member_that_is_gone_does_not_count(is_removed: b
     leader, other, small = cluster.order
     cluster.memories[small] = 3 * ROOM
     cluster.settle()
-    cluster.step(leader, ChangeMembers(RequestId(99), (), (other, small)) if is_removed else PeerUnreachable(small))
-    cluster.settle()
+    if is_removed:
+        cluster.step(leader, ChangeMembers(RequestId(99), remove=(other, small)))
+        cluster.settle()
+    else:
+        for _ in range(120):
+            cluster.tick()
+            cluster.deliver(frozenset([leader, other]))
     assert cluster.outcomes(cluster.write(leader, script(6))) == [True]
 
 
