@@ -62,7 +62,7 @@ UNKNOWN_ENTRY_BYTES: Final = 2 << 30
 REPORTED_BYTES: Final = 1 << 20
 """The precision with which members report their room."""
 
-MEMORY_BYTES_MAX: Final = 1 << 40
+UNLIMITED_MEMORY_BYTES: Final = 1 << 40
 """More address space than this counts as unlimited."""
 
 Proposal = tuple[RequestId, bytes]
@@ -259,7 +259,7 @@ class Admission:
             report,
             room=_round(min(room.data, room.disk)),
             # A stalled member checks its memory itself.
-            memory=None if memory >= MEMORY_BYTES_MAX or self._applied.is_stalled else _round(memory),
+            memory=None if memory >= UNLIMITED_MEMORY_BYTES or self._applied.is_stalled else _round(memory),
             state_bytes_max=_round(state_bytes_max) if is_stuck else None,
         )
 
