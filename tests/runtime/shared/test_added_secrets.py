@@ -37,7 +37,7 @@ def test_open_returns_once_the_node_requires_the_secret(tmp_path: Path, caplog: 
             assert ping(address).startswith(b"-NOAUTH")
             assert old.bucket("b").increment("n") == 1
 
-            caplog.clear()
+            assert "ignoring" not in caplog.text
             with huton.sync.open(tmp_path, resp=address, password="second-secret") as rotated:
                 assert rotated.bucket("b").increment("n") == 2
             assert "password: ignoring" in caplog.text
