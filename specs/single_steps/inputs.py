@@ -256,6 +256,7 @@ def leader_event(server: Server) -> None:
         events.PeerRestarted(peer),
         events.TransferLeadership(3, peer),
         events.SnapshotSent(peer, server.raft.current_term, random.random() < 0.5),
+        events.Checkpointed(server.raft.checkpoint_index, send_to=peer),
     ]
     if peer in server.raft.progress and random.random() < 0.5:
         server.raft.progress[peer].become_snapshot(server.raft.applied)

@@ -391,7 +391,7 @@ class Replica:
 
     def _relieve(self, now: int, follower: NodeId, state_bytes_max: int) -> None:
         """Send a full *follower* a snapshot that it has room for. It cannot reach the deletes behind other writes."""
-        if self.admission.stores_less_than(state_bytes_max) and self.comparison.may_give_state(follower):
+        if self.admission.stores_less_than(state_bytes_max) and self.comparison.may_give_state(None):
             self._step_raft(now, core_events.Checkpointed(self.raft.checkpoint_index, send_to=follower))
         self.request_checkpoint()
 

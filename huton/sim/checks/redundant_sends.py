@@ -11,6 +11,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, Term
 from huton.core.replica import Event, Receive, Send
+from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
@@ -29,11 +30,13 @@ class SnapshotNeeded(Check):
     A snapshot is expensive, because it contains all the data. If the leader is unsure what the follower has, it must
     therefore first send an AppendEntries to find out. The leader is unsure if the follower has not replied yet, or if
     messages in flight may have brought the follower up to date.
+
+    A full follower also needs one if it reports room for a state, and has not acknowledged the leader's checkpoint.
     """
 
     name = "snapshot-needed"
     source = "Raft paper §7"
-    received_types = (AppendEntriesReply,)
+    received_types = (AppendEntriesReply, StateReport)
     event_types = (SnapshotSent,)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
@@ -44,6 +47,15 @@ class SnapshotNeeded(Check):
         reply = event.message
         if isinstance(reply, AppendEntriesReply):
             self._has_rejected[member.name, reply.term, self.world.names[event.sender]] = not reply.success
+        elif (
+            isinstance(reply, StateReport)
+            and (reply.state_bytes_max or 0) > self.world.options.disk.capacity_bytes
+            and reply.applied < state.checkpoint_index
+            and _is_full_before_checkpoint(state, event.sender)
+            and event.sender not in state.snapshot_targets
+            and not (member.replica is None or member.replica.comparison.is_disputed)
+        ):
+            raise self.violation(f"{member.name} sends the full follower {self.world.names[event.sender]} no snapshot")
 
     def on_event(self, member: SimMember, state: RaftState, event: Event) -> None:
         if isinstance(event, SnapshotSent):
@@ -53,7 +65,11 @@ class SnapshotNeeded(Check):
         if member.replica is None or peer.replica is None:
             return
         leader, follower = member.replica.raft.state, peer.replica.raft.state
-        base = leader.log.base_index
+        base, event = leader.log.base_index, self.run_state.event
+        if isinstance(event, Receive) and isinstance(event.message, StateReport):
+            if event.message.state_bytes_max is None or not _is_full_before_checkpoint(leader, event.sender):
+                raise self.violation(f"{member.name} answers a report of {peer.name} with an unnecessary snapshot")
+            return
         if follower.current_term != term or self._just_rejected_append(peer):
             return
         if self._has_rejected.get((member.name, term, peer.name)):
@@ -71,6 +87,11 @@ class SnapshotNeeded(Check):
                 return self.world.names[sender] == peer.name
             case _:
                 return False
+
+
+def _is_full_before_checkpoint(leader: RaftState, peer: NodeId) -> bool:
+    progress = leader.progress.get(peer)
+    return progress is not None and progress.disk_full and progress.match_index < leader.checkpoint_index
 
 
 @attr.s(auto_attribs=True)
