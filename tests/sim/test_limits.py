@@ -42,8 +42,6 @@ NOT_LOWERED: Final = {
     *("INDEXES_MAX", "FIELDS_MAX", "NAME_BYTES_MAX", "RECORD_BYTES_MAX"),
     # Only large values reach the first limit, and only very many buckets with indexes the second.
     *("INDEX_WORK_MAX", "RECENT_BUCKETS_MAX"),
-    # Only real processes have a limit on their address space.
-    "MEMORY_BYTES_MAX",
     # A data version.
     "REVISED_MAX",
     # Beyond this backlog, writes wait as they do at ``requests_bytes_max``.
