@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import redis
@@ -34,6 +35,9 @@ def check_redis(servers: Servers) -> None:
         for command in COMMANDS:
             with pytest.raises(redis.ResponseError, match=r"^CORRUPT .*checksum"):
                 client.execute_command(*command)
+        assert client.info()["db0"]["keys"] == 5  # Many clients send INFO while they connect.
+        with patch("huton._server.redis.commands.info.count_keys", side_effect=huton.CorruptRecord("a page")):
+            assert str(client.pipeline(transaction=False).info().execute(False)[0]) == "CORRUPT a page"
         assert client.client_id() == id
 
         before, damaged, after = client.pipeline(transaction=False).get("a").get("damaged").get("z").execute(False)
@@ -61,11 +65,14 @@ async def test_a_read_of_a_damaged_key_names_the_cause(tmp_path: Path, monkeypat
     monkeypatch.setattr("huton._runtime.node.scrub.CATCH_UP_DELAY_NS", 10**12)
     async with open_servers(tmp_path, checkpoint_bytes=50_000) as servers:
         file, node = tmp_path / "n1" / "state.0" / "data.mdb", servers.node
+        with servers.redis() as client:  # Its element is stored just before the expiry index, which INFO scans.
+            await in_thread(lambda: client.rpush("list", b"the element" + bytes(8_000)))
         await node.bucket("0").set_many({"a": b"1", "damaged": b"the value", "filler": bytes(100_000), "z": b"2"})
         await until(lambda: make_server_context(node).backend.state().layers() == ({}, {}), "a checkpoint")
         with file.open("r+b") as opened:
-            opened.seek(file.read_bytes().index(b"the value"))
-            opened.write(b"T")
+            for text in (b"the value", b"the element"):
+                opened.seek(file.read_bytes().index(text))
+                opened.write(b"T")
 
         address = str(servers.cluster.configs["n1"].bind)
         await in_thread(lambda: check_redis(servers))

@@ -32,7 +32,7 @@ from huton._server.redis.commands.transactions import queue_command
 from huton._server.redis.resp import DISCONNECT, OK, Command, CommandParser, ErrorReply, Reply, encode
 from huton._server.redis.session import RedisSession
 from huton.core.access.policy import Role
-from huton.errors import RequestError
+from huton.errors import CorruptRecord, RequestError
 
 RUN_COMMANDS_MAX: int = 256
 """Maximum number of pipelined commands that are executed together as one batch."""
@@ -267,7 +267,7 @@ class RedisConnection:
         self.session.active_ns = self.session.server.clock.now()  # Earlier commands of the pipeline do not count.
         try:
             return action.execute(self.session, command)
-        except RequestError as error:
+        except (RequestError, CorruptRecord) as error:
             return self.session.server.error_reply(error)
         finally:
             record_if_slow(self.session, command)

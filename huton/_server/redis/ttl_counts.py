@@ -53,10 +53,10 @@ class TtlCounts:
         start, self._position = self._position, b""
         try:
             state = self._backend.state()
-        except HutonError:  # The node has no cluster, or is closing.
+            prefixes = {name: _prefix_of(state, name) for name in DATABASE_BUCKETS}
+            entries = list(islice(scan_expiries(state, start), STEP_ENTRIES + 1))
+        except HutonError:  # The node has no cluster, is closing, or has a damaged record.
             return
-        prefixes = {name: _prefix_of(state, name) for name in DATABASE_BUCKETS}
-        entries = list(islice(scan_expiries(state, start), STEP_ENTRIES + 1))
         for entry, bucket in entries[:STEP_ENTRIES]:
             # The entries of a cleared bucket stay for a while, and have its old prefix.
             if bucket in prefixes and entry.startswith(prefix := prefixes[bucket], 8):
