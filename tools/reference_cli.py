@@ -8,8 +8,8 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
-from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
 
 import click
@@ -27,44 +27,84 @@ This page lists every `huton` command. `huton COMMAND --help` prints the same in
 SHARED: Final = """
 ## Shared options
 
-Most commands take these options. All but `--json` are *connection options*, which say how to reach the data.
+All commands take these options, except
+{exceptions}.
 """
 
-JSON_ROW: Final = "| `--json` |"
+AGENT: Final = "huton agent"
+"""The command whose table is complete, because it is also the reference for the settings file."""
 
 
 def cli_page() -> str:
     """Return the command-line reference as Markdown."""
     found = dict(commands("huton", main))
-    links = ",\n".join(f"[{name}](#{name.replace(' ', '-')})" for name in found)
     rows = {name: option_rows(command) for name, command in found.items()}
-    uses = Counter(row for each in rows.values() for row in each)
-    shared = [row for row, count in uses.items() if count > len(found) / 2]
-    parts = [HEAD.strip(), links, SHARED.strip(), *table(shared)]
+    users = {row: [name for name in found if row in rows[name] and name != AGENT] for row in chain(*rows.values())}
+    shared = [row for row, names in users.items() if len(names) > len(found) / 2]
+    groups = {row: common_group(names) for row, names in users.items() if len(names) > 2 and row not in shared}
+    homes = groups | dict.fromkeys(rows[AGENT], AGENT)  # Where the page describes each option that it does not repeat.
+    # A command may have its own text for a shared option, so compare the options' names.
+    clients = [name for name in found if set(map(flag, shared)) <= set(map(flag, rows[name]))]
+    others = [name for name, command in found.items() if name not in clients and not isinstance(command, click.Group)]
+
+    parts = [HEAD.strip(), ",\n".join(map(link, found))]
+    parts += [SHARED.strip().format(exceptions=enumeration(list(map(link, others)))), *table(shared)]
+    first_command: dict[str, str] = {}
     for name, command in found.items():
-        parts += [f"## {name}", f"`{usage(name, command)}`", *paragraphs(command.help)]
-        parts += options(rows[name], shared)
-        parts += paragraphs(command.epilog)
+        linked = [row for row in rows[name] if row in homes and name != AGENT]
+        own = [row for row in rows[name] if row not in linked and not (row in shared and name in clients)]
+        parts += [f"## {name}", f"`{usage(name, command)}`", *paragraphs(command.help), *table(own)]
+        if linked:
+            links = [f"[`{flag(row)}`]({anchor(homes[row])})" for row in linked]
+            parts.append(f"It {'also ' if own else ''}takes {enumeration(links)}.")
+        if common := [row for row, group in groups.items() if group == name]:
+            parts += ["Several of its commands take these options:", *table(common)]
+        parts += notes(name, command, first_command)
     return "\n\n".join(parts) + "\n"
+
+
+def notes(name: str, command: click.Command, first_command: dict[str, str]) -> Iterator[str]:
+    """Yield the epilog of a command, without what the page has elsewhere.
+
+    *first_command* maps the paragraphs so far to their commands, and gets those of this one.
+    """
+    earlier = set()
+    for paragraph in paragraphs(command.epilog):
+        if isinstance(command, click.Group) and paragraph.split()[0] == "Examples:":
+            continue  # The subcommands have their own.
+        if "\n" in paragraph and first_command.setdefault(paragraph, name) != name:
+            earlier.add(first_command[paragraph])
+        else:
+            yield paragraph
+    yield from (f"The last paragraphs under {link(other)} apply here too." for other in sorted(earlier))
+
+
+def common_group(names: list[str]) -> str:
+    """Return the group that contains all these commands."""
+    groups = {name.rpartition(" ")[0] for name in names}
+    return groups.pop() if len(groups) == 1 else "huton"
+
+
+def anchor(name: str) -> str:
+    return "#" + name.replace(" ", "-")
+
+
+def link(name: str) -> str:
+    return f"[{name.removeprefix('huton ')}]({anchor(name)})"
+
+
+def enumeration(items: list[str]) -> str:
+    return " and ".join(filter(None, [", ".join(items[:-1]), items[-1]]))
+
+
+def flag(row: str) -> str:
+    """Return the first name of the option in a table row."""
+    return re.search(r"--[a-z-]+", row)[0]
 
 
 def option_rows(command: click.Command) -> list[str]:
     """Return the table rows of a command's visible options."""
     return [option_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
-
-
-def options(rows: list[str], shared: list[str]) -> Iterator[str]:
-    """Yield the table of a command's own options, and a link to the *shared* ones that it takes.
-
-    A command that takes only some of the connection options lists them itself.
-    """
-    connection = [row for row in shared if not row.startswith(JSON_ROW)]
-    linked = [row for row in shared if row in rows] if set(connection) <= set(rows) else []
-    own = [row for row in rows if row not in linked]
-    yield from table(own)
-    if linked:
-        kind = "connection" if linked == connection else "shared"
-        yield f"It {'also ' if own else ''}takes the [{kind} options](#shared-options)."
 
 
 def table(rows: list[str]) -> list[str]:

@@ -85,7 +85,8 @@ tasks.add_command(replay)
     name=LIST_COMMAND,
     epilog="""\b
 'huton tasks' without a subcommand does the same. A finished run counts until its retention
-ends. A run is 'overdue' if its try has exceeded its time limit, or an hour without one.""",
+ends. A run is 'overdue' if its try has exceeded its time limit by 10 seconds,
+or an hour without one.""",
 )
 @json_option
 @client_options
