@@ -283,9 +283,8 @@ class Config:
         learner: join as a non-voting member, which replicates all data but does not count towards the quorum.
         expect: the number of initial members with which to bootstrap a new cluster. With None, the node must already
             belong to a cluster or use ``join``. If ``open`` gets ``peers`` without it, a new node waits for them. It
-            then joins their cluster, or forms one with them. Without autopilot, the only member of a cluster raises
-            ``ConfigError`` if this is above 1. So does a node that has started alone, and now names other nodes in
-            ``peers`` or ``join``, unless this is 1.
+            then joins their cluster, or forms one with them.
+            docs/reference/clusters.md lists all cases, and the settings that a cluster of one refuses.
         autopilot: manage the membership automatically. A new node joins the cluster that it finds at ``peers``, or
             forms one if there is none. The cluster keeps ``expect`` voters, makes further nodes learners, and replaces
             failed voters with them. Set it on all members.

@@ -9,8 +9,10 @@ import ast
 import re
 import textwrap
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
+from tools.reference_cli import enumeration
 from tools.reference_source import (
     Definition,
     Docstring,
@@ -23,7 +25,7 @@ from tools.reference_source import (
     signatures,
     source,
 )
-from tools.reference_topics import OUTLINES
+from tools.reference_topics import OUTLINES, REPEATED_METHODS
 from tools.syntax import Function, has_decorator, parameter_types
 
 NOTICE: Final = (
@@ -101,9 +103,9 @@ class Page:
         return f"[{name}]({'' if page == self.name else f'{page}.md'}#{anchor})"
 
     def error_tree(self) -> str:
-        """Return the tree of errors as a nested list."""
-        tree = re.findall(r"(?m)^( *)([A-Z]\w+)(?: {2,}(.*))?$", find("huton.errors", "__doc__").docstring)
-        return "\n".join(f"{indent[::2]}- {self.link(name)}: {text or 'the base class'}" for indent, name, text in tree)
+        """Return the tree of errors as a nested list, with the advice that follows the meaning of some."""
+        tree = re.findall(r"(?m)^( *)([A-Z]\w+)(?: {2,}.*?(: .*)?)?$", find("huton.errors", "__doc__").docstring)
+        return "\n".join(f"{indent[::2]}- {self.link(name)}{inline(advice)}" for indent, name, advice in tree)
 
     def entry(self, module: str, name: str) -> Iterator[str]:
         """Yield the paragraphs that document one name."""
@@ -127,10 +129,11 @@ class Page:
                 yield from prose(shown.docstring)
 
     def parents(self, definition: Definition) -> str:
-        """Return a phrase that names the base classes, if there are any."""
+        """Return a phrase that names the base classes, unless there are none or the tree of errors shows them."""
         names = public_bases(definition) if isinstance(definition.node, ast.ClassDef) else ()
         links = [self.link(name) if name in PUBLIC_NAMES else f"`{name}`" for name in names]
-        return f", a subclass of {' and '.join(links)}" if links else ""
+        is_in_tree = self.name == "errors" and len(links) == 1 and links[0].startswith("[")
+        return f", a subclass of {' and '.join(links)}" if links and not is_in_tree else ""
 
     def class_entry(self, name: str, variants: Variants) -> Iterator[str]:
         """Yield the description of a class, its attributes and its methods."""
@@ -151,7 +154,8 @@ class Page:
     def methods(self, name: str, variants: Variants, members: dict[str, Variants]) -> Iterator[str]:
         """Yield the methods of a class. Those without a docstring of their own get only a signature."""
         undocumented: list[str] = []
-        repeated: dict[tuple[str, str], dict[str, Definition]] = {}
+        twins: list[str] = []
+        repeated: dict[str, list[str]] = {}
         described: list[str] = []
         for key, method in members.items():
             shown = first(method)
@@ -159,33 +163,45 @@ class Page:
                 continue
             if not shown.docstring:
                 undocumented += [signatures(shown)] if name.endswith("Protocol") else []
-            elif see := re.fullmatch(rf"See ``(\w+)\.{key}``\.(.*)", shown.docstring):
-                repeated.setdefault((see[1], see[2]), {})[key] = shown
-            elif (other := self.first_class.setdefault((key, shown.docstring), name)) != name:
-                repeated.setdefault((other, ""), {})[key] = shown
+            elif re.fullmatch(rf"See ``{key[1:]}``\.|Like ``{key[1:]}``, for asyncio and trio\.", shown.docstring):
+                twins.append(key)
+            elif reference := self.reference(name, key, shown):
+                repeated.setdefault(reference, []).append(key)
             else:
                 described += [f"### {name}.{key}", *function_entry(method)]
                 if len(method) < len(variants):
                     places = ["on trio" if each == "huton" else f"in `{each}`" for each in method]
                     described.append(f"This method exists only {' and '.join(places)}.")
         yield code("\n".join(undocumented)) if undocumented else ""
-        for (other, remark), methods in repeated.items():
-            yield from self.repeated_methods(methods, other, inline(remark))
+        yield wrap(f"Async versions: {calls(twins)}.") if twins else ""
+        yield "\n".join(wrap(f"- {calls(keys)}: {reference}", "  ") for reference, keys in repeated.items())
         yield from described
 
-    def repeated_methods(self, methods: dict[str, Definition], other: str, remark: str) -> Iterator[str]:
-        """Yield *methods* that the class *other* describes. They get signatures only if those differ from its own."""
-        originals = own_members(find(PUBLIC_NAMES[other][1], other))
-        own = [signatures(each) for each in methods.values()]
-        theirs = [signatures(originals[name]) for name in methods]
-        if not remark and list(map(without_await, own)) == list(map(without_await, theirs)):
-            names = ", ".join(f"`{name}()`" for name in methods)
-            is_async = any("async def" in each for each in own)
-            manner = "" if own == theirs else ", with await" if is_async else ", without await"
-            yield wrap(f"These methods work as in {self.link(other)}{manner}: {names}.")
-        else:
-            yield wrap(f"See {self.link(other)} for" + (f" these methods. {remark}" if remark else ":"))
-            yield code("\n".join(own))
+    def reference(self, name: str, key: str, method: Definition) -> str:
+        """Return a reference to the other class that describes this *method* of the class *name*, or ""."""
+        other, remark = self.first_class.setdefault((key, method.docstring), name), ""
+        if see := re.fullmatch(rf"See ``(\w+)\.{key}``\.(.*)", method.docstring):
+            other, remark = see.groups()
+        elif name in REPEATED_METHODS and key in REPEATED_METHODS[name][1].split():
+            other = REPEATED_METHODS[name][0]
+        if other == name:
+            return ""
+        original = documented_method(other, key)
+        awaits, awaited = (
+            "async def" in text or "AsyncIterator" in text for text in map(signatures, (method, original))
+        )
+        lacks = [f"*{each}*" for each in parameter_types(original.node) if each not in parameter_types(method.node)]
+        lacks = ["await"] * (awaited and not awaits) + lacks
+        manner = ", with await" if awaits and not awaited else f", without {enumeration(lacks)}" if lacks else ""
+        return f"as in {self.link(other)}{manner}. {inline(remark)}".strip()
+
+
+def documented_method(cls: str, name: str) -> Definition:
+    return own_members(find(PUBLIC_NAMES[cls][1], cls))[name]
+
+
+def calls(names: list[str]) -> str:
+    return ", ".join(f"`{name}()`" for name in names)
 
 
 def heading(name: str, definition: Definition) -> str:
@@ -276,16 +292,24 @@ def attribute_list(cls: Definition, members: dict[str, Variants]) -> Iterator[st
 def function_entry(variants: Variants) -> Iterator[str]:
     """Yield the signature and the description of a function or method."""
     shown, in_sync = first(variants), variants.get("huton.sync")
-    yield code(signatures(shown))
+    yield code(short_signature(shown))
     yield from prose(shown.docstring)
     yield from differences(variants, timeout_note(shown, in_sync) if in_sync else "")
 
 
+def short_signature(function: Definition) -> str:
+    """Return the signature, without the parameters if the docstring refers to a method that has the same ones."""
+    other = re.search(rf"(?:those of|Like)\s+``(\w+)\.{function.node.name}``", function.docstring)
+    if other and ast.dump(documented_method(other[1], function.node.name).node.args) == ast.dump(function.node.args):
+        return re.sub(r"(?s)\(\n.*\n\)", "(...)", signatures(function))
+    return signatures(function)
+
+
 def timeout_note(shown: Definition, in_sync: Definition) -> str:
-    """Return the exception, if any, to the index page's rule that the async methods get a timeout in ``huton.sync``."""
+    """Return the exception, if any, to the index page's rule on which methods get a timeout in ``huton.sync``."""
     had_timeout, has_timeout = ("timeout" in parameter_types(each.node) for each in (shown, in_sync))
-    is_async = signatures(shown).startswith("async")
-    if had_timeout or has_timeout == is_async or "timeout: " in in_sync.docstring:
+    waits = signatures(shown).startswith("async") or "-> AsyncIterator" in signatures(shown)
+    if had_timeout or has_timeout == waits or "timeout: " in in_sync.docstring:
         return ""
     return "It takes a *timeout*." if has_timeout else "It takes no *timeout*."
 
@@ -293,13 +317,17 @@ def timeout_note(shown: Definition, in_sync: Definition) -> str:
 def differences(variants: Variants, about_sync: str) -> Iterator[str]:
     """Yield a note with the sentences that the docstring has only in ``huton.sync`` or ``huton.aio``."""
     known = {without_await(sentence) for sentence in sentences(first(variants).docstring)}
+    new = {
+        module: [sentence for sentence in sentences(variant.docstring) if without_await(sentence) not in known]
+        for module, variant in variants.items()
+    }
+    if about_sync:
+        new["huton.sync"].insert(0, about_sync)
     notes: dict[str, list[str]] = {}
-    for module, variant in variants.items():
-        new = [sentence for sentence in sentences(variant.docstring) if without_await(sentence) not in known]
-        if note := " ".join([about_sync if module == "huton.sync" else "", *new]).strip():
-            notes.setdefault(note, []).append(f"`{module}`")
-    for note, modules in notes.items():
-        yield wrap(f"**In {' and '.join(modules)}:** {inline(note)}")
+    for sentence in dict.fromkeys(chain(*new.values())):
+        notes.setdefault(" and ".join(f"`{module}`" for module in new if sentence in new[module]), []).append(sentence)
+    for modules, note in notes.items():
+        yield wrap(f"**In {modules}:** {inline(' '.join(note))}")
 
 
 def without_common_errors(docstring: str) -> Docstring:
@@ -310,13 +338,15 @@ def without_common_errors(docstring: str) -> Docstring:
 
 
 def sentences(docstring: str) -> Iterator[str]:
-    """Yield each sentence of the paragraphs, and each item of the sections."""
+    """Yield each sentence of the paragraphs and of the sections' items."""
     paragraphs, sections = without_common_errors(docstring)
-    for paragraph in paragraphs:
+    items = [
+        f"Raises ``{names[0]}`` if {text}" if title == "Raises" else f"*{', '.join(names)}*: {text}"
+        for title, section in sections.items()
+        for names, text in section
+    ]
+    for paragraph in (*paragraphs, *items):
         yield from re.split(r"(?<=\.) (?=[A-Z`])", " ".join(paragraph.split()))
-    for title, items in sections.items():
-        for names, text in items:
-            yield f"Raises ``{names[0]}`` if {text}" if title == "Raises" else f"*{', '.join(names)}*: {text}"
 
 
 def without_await(sentence: str) -> tuple[str, ...]:

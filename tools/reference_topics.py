@@ -11,6 +11,18 @@ from typing import Final
 
 RUNTIMES: Final = "The signatures are those for trio; see [threads and asyncio](README.md#threads-asyncio-and-trio)."
 
+REPEATED_METHODS: Final = {
+    "BucketView": (
+        "Bucket",
+        "get get_entry get_many scan find count ttl keys values items as_dict as_set as_deque as_ranking",
+    ),
+    "TransactionBucket": ("Bucket", "set set_many increment persist as_dict as_set as_deque as_ranking"),
+    "StoredRanking": ("StoredSet", "contains discard remove"),
+    "SyncCluster": ("Cluster", "finished"),
+    "SyncPrograms": ("Programs", "wait"),
+}
+"""The methods whose docstrings only repeat those of another class. A page names them, and links to that class."""
+
 OUTLINES: Final = {
     "nodes": f"""
 # Nodes and clients
@@ -104,7 +116,7 @@ Pass `name=` to `memoize` in these cases:
 ## Integers and tuples as keys
 
 `key_type` may be `int`, `UUID`, or a tuple of `str`, `bytes`, `int`, `bool` and `UUID`, such as `tuple[str, int]`. Keys
-then sort as they do in Python, and a key of another type raises `InvalidRequest`.
+then sort as they do in Python. Passing or reading a key of another type raises `InvalidRequest`.
 
 | Topic | Rule |
 |---|---|
@@ -173,8 +185,10 @@ own JSON omits them, so mark a secret among them with `exclude`.
 Pydantic's options count only inside a model or a pydantic dataclass, and in its type arguments.
 
 The default codec raises `InvalidRequest` if it would have to store a hidden field. It need not store one that has its
-default, and it omits one that holds a `SecretStr` or something that cannot be stored, such as a lock. A plain codec
-omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So does `"pickle"`.
+default. A plain codec omits all hidden fields. An exact codec stores them, so they reach the disk and the backups. So
+does `"pickle"`. Every typed codec omits a hidden field that holds a `SecretStr` or something that cannot be stored,
+such as a lock.
+
 A dict that stands for a declared model is encoded whole, so if that model has hidden fields, only an exact codec
 accepts data in the dict that pydantic would not write. The same holds for a subclass that hides a field of the declared
 class, where pydantic would write that field.
@@ -214,14 +228,15 @@ remove such a member of a collection, use an exact codec.
 
 ### Patches
 
-JSON loses some details of a value, such as a `ZoneInfo`, a subclass, or which fields of a model were set. Unless the
-codec is plain, huton stores them in a *patch*, [encoded as whitespace](../../internals/formats.md#patches-of-values)
-after the JSON. `huton stat` and the status page say if a value has one, and `huton stat --patch` prints it. A write
-raises `InvalidRequest` if the value would not be read back equal with its patch.
+JSON loses some details of a value, such as a `ZoneInfo`, a subclass, a date under `Any`, or which fields of a model
+were set. Unless the codec is plain, huton stores them in a *patch*, which other readers ignore. It is
+[encoded as whitespace](../../internals/formats.md#patches-of-values) after the JSON, and counts toward the value's
+size. What it restores is not validated again. A reader that has not imported a part's class gets the plain version of
+that part. `huton stat` and the status page say if a value has a patch, and `huton stat --patch` prints it.
 
 You can edit the JSON with any client. An edited part is read as its text says, and the other parts keep their patches.
 A change to a field's serializer counts as an edit of that field. A tool that trims whitespace or converts line endings
-removes or damages the whole patch.
+removes or damages the whole patch, and so does any edit of MessagePack.
 
 A patch names list items by position. If they have hidden fields, you can append to their list or empty it, but after
 any other edit of it a read raises `InvalidRequest`. So does a read whose validator removes or moves such items. A value
@@ -307,8 +322,7 @@ ReplayMismatch
     "django": """
 # Django
 
-For a guide, see [Django](../../guide/django.md). The settings are under [Locations](#locations),
-[Cache options](#cache-options) and [Task options](#task-options).
+The settings are under [Locations](#locations), [Cache options](#cache-options) and [Task options](#task-options).
 
 ::: huton.contrib.django
 
@@ -319,9 +333,8 @@ For a guide, see [Django](../../guide/django.md). The settings are under [Locati
 `LOCATION` is a data directory, or the addresses of a cluster. The cache and the task backend can share one.
 
 With a directory, `OPTIONS` takes the [node's settings](nodes.md#settings). Instead of `cluster_key_file`, you can set
-the option `cluster_key` or the variable `HUTON_CLUSTER_KEY`; Django's debug page shows neither. A web server starts
-even if its node is slow or cannot open. Management commands and other programs open the node at its first use. With
-`HUTON_AUTOSTART = False`, call `start_nodes` in each worker, for example in gunicorn's `post_worker_init`.
+the option `cluster_key` or the variable `HUTON_CLUSTER_KEY`; Django's debug page shows neither. Management commands
+and other programs that are not web servers open the node at its first use.
 
 To run the members independently of the site, start
 [`huton agent --shared`](../../guide/programs.md#operate-a-shared-directory) in each directory and omit `OPTIONS`. Or
@@ -399,7 +412,7 @@ after it has stored the new status; a try that is retried sends no `task_finishe
     "errors": """
 # Errors
 
-All runtimes raise the same errors. Indentation shows inheritance.
+All runtimes raise the same errors. This list shows their inheritance by indentation, and what to do about them.
 
 {error_tree}
 

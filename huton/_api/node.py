@@ -83,8 +83,8 @@ class Node:
 
     A forked child can use a shared node or a client of ``huton.sync`` or ``huton.aio``, with its buckets and the locks
     that were not held at the fork. It reconnects on its first call. Held locks, watches, views, transactions and
-    backups stay with the parent: they raise ``WrongProcess`` in the child, and closing them there has no effect. A node
-    with ``shared=False`` also raises ``WrongProcess`` there.
+    backups stay with the parent: they raise ``WrongProcess`` in the child, and closing them there has no effect. A trio
+    node, or one with ``shared=False``, also raises ``WrongProcess`` there.
 
     A node, and its buckets, collections and queues, can be pickled. The receiving process reaches a shared node through
     its directory. For a client, or a node with ``shared=False`` and ``bind``, it connects to the members' addresses. It
@@ -163,14 +163,9 @@ class Node:
     ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
-        With *type* and the *codec* "plain-json", the bucket stores exactly what pydantic or msgspec writes, after it
-        has checked that this decodes. "plain-msgpack" is the same for MessagePack.
-
-        With *type* and any other codec, a value is read back equal, or its write raises ``InvalidRequest`` with the
-        path of the part at fault. If the plain encoding loses something, such as a subclass, a ``ZoneInfo``, a date
-        under ``Any`` or which fields of a model were set, huton adds a patch that other readers ignore. The patch
-        counts toward the value's size, and what it restores is not validated again. A reader gets the plain version of
-        a part that someone has edited, or whose class it has not imported. An edit of MessagePack ends the whole patch.
+        With *type*, a value is read back equal, or its write raises ``InvalidRequest`` with the path of the part at
+        fault. The "plain-" codecs only check that it decodes. docs/reference/python/buckets.md describes the codecs,
+        their patches, and what they do with excluded, private and redacted fields.
 
         A MessagePack value without a map, as with ``type=datetime`` or ``type=list[Any]``, has no patch, and is refused
         unless its plain encoding is equal. A ``datetime`` then keeps its instant, but not its ``ZoneInfo``. JSON has no
@@ -179,10 +174,6 @@ class Node:
         Models need pydantic 2.11 or later. huton refuses a ``SecretStr`` that pydantic would mask; give that field a
         serializer. For bytes that are not UTF-8, set the model's ``ser_json_bytes`` and ``val_json_bytes`` to "base64".
         Only "plain-json" writes and reads aliases, so keep that codec for a model with ``serialize_by_alias``.
-
-        Only "exact-json" and "exact-msgpack" store excluded, private and redacted fields. The plain codecs omit them,
-        and the default one raises ``InvalidRequest`` if it would have to store one. All of them omit such a field if it
-        holds a ``SecretStr`` or something else that cannot be stored, such as a lock.
 
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
@@ -194,9 +185,7 @@ class Node:
                 optionally with the prefix "plain-" or "exact-".
             key_type: ``str`` to get keys back as text. By default they are bytes. Bytes that are not UTF-8 become
                 surrogate escapes, as in ``os.fsdecode``, and you can pass such a key back to the same object.
-                With ``int``, ``UUID``, or a tuple of ``str``, ``bytes``, ``int``, ``bool`` and ``UUID`` such as
-                ``tuple[str, int]``, keys must have that type, and sort by value. They are stored in FoundationDB's
-                tuple format. Reading a stored key of another type raises ``InvalidRequest``.
+                With ``int``, ``UUID``, or a tuple such as ``tuple[str, int]``, keys have that type, and sort by value.
 
         Raises:
             InvalidRequest: an argument is invalid.

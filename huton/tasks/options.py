@@ -64,10 +64,9 @@ class TaskOptions(TypedDict, total=False):
     margin below a strict limit of another service. Waiting runs start by priority, and then in the order of enqueueing.
 
     A run gets its slots before a worker takes it. Until it starts, a run of a higher priority can take its slot of a
-    rate or a *total*; this needs data version 12. Slots that were granted before that version stay with their runs.
-    The slot of a key also stays, so in a busy queue an urgent run can wait for an earlier one with its key. To avoid
-    that, give the limited tasks a queue of their own. If workers do not know a run's task, they pass its slots of a
-    ``Limit`` on once it is 10 s old, unless it has started.
+    rate or a *total*. The slot of a key stays with its run, so in a busy queue an urgent run can wait for an earlier
+    one with its key. To avoid that, give the limited tasks a queue of their own. If workers do not know a run's task,
+    they pass its slots of a ``Limit`` on once it is 10 s old, unless it has started.
 
     The worker that started last decides the limit and the rate. If no worker has that declaration for about 20 s,
     another one restores its own. A run that has started keeps its slot. After a change of more than the numbers, the

@@ -1,13 +1,6 @@
 """A Django cache backend, session store and task backend that need no server.
 
-Add ``"huton.contrib.django"`` to ``INSTALLED_APPS``, and configure a cache and the sessions::
-
-    CACHES = {"default": {"BACKEND": "huton.contrib.django.HutonCache", "LOCATION": BASE_DIR / "huton"}}
-    SESSION_ENGINE = "huton.contrib.django.sessions"
-
-With Django 6.0 or later, configure the task backend, and run ``manage.py huton_worker``::
-
-    TASKS = {"default": {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": BASE_DIR / "huton"}}
+Add ``"huton.contrib.django"`` to ``INSTALLED_APPS``, and configure the backends as docs/guide/django.md shows.
 
 A web server opens the backends' data directories when it loads the site. It waits for up to 5 seconds, logs any error,
 and keeps trying at intervals of up to 30 seconds. Under uWSGI or gunicorn's ``--preload``, each worker does so after

@@ -81,8 +81,6 @@ class HutonCache(BaseCache):
     full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. The logger
     ``huton.contrib.django`` reports a process's first 100 skipped writes or unreadable values, and then every 1,000th.
 
-    The cache keeps no copies for the ``cached_db`` engine, because an outage could leave an outdated one.
-
     With the option ``fail_open``, those methods also skip the write without a quorum, unless its timeout makes it a
     deletion, and reads then miss. They do so at once, until a background read finds a quorum; only the start and the
     end of the outage are logged. Sessions never fail open.

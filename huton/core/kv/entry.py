@@ -37,7 +37,7 @@ class KeyValue:
 
     @property
     def type(self) -> str:
-        """The type of the value: "string", or for a collection "hash", "list", "set" or "zset"."""
+        """The type of the value: "string", or for a collection "hash", "list", "set", "zset" or "stream"."""
         return "string"
 
     @property

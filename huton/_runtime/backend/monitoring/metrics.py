@@ -53,7 +53,7 @@ class Histogram:
 @public("huton")
 @attrs.frozen
 class ClientMetrics:
-    """The counters of an agent's Redis or HTTP server.
+    """The counters of a node's Redis or HTTP server.
 
     Attributes:
         connections, connections_max: the number of open connections, and the limit.
@@ -87,7 +87,7 @@ class Metrics:
             ``log_room`` and ``data_room`` are 0.
         log, data: the bytes that the log and the data use.
         log_room, data_room: older names of ``log_free_bytes`` and ``data_free_bytes``.
-        clients: an agent's counters for "redis" and "http"; empty for an embedded node.
+        clients: the counters for "redis" and "http"; empty if the node serves neither.
         wrong_passwords, wrong_tokens: the numbers of failed authentication attempts by clients.
         keys: the number of keys in each of the first 100 buckets.
         evicted_keys: for the first 100 buckets that have a size limit, the number of unexpired keys that the cluster
