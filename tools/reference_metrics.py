@@ -29,12 +29,11 @@ LABELS: Final = """
 | `error` | The first word of a Redis error reply, or the HTTP status |
 | `part` | `log` or `data` |
 | `secret` | `password` or `token` |
-| `role` | A role from the [status](http.md#status) |
+| `role` | A role from the [status](python/nodes.md#class-nodestatus) |
 | `state` | `ready`, `delayed`, `leased` or `dead` |
 | `status` | The status of a task's [run](http.md#tasks) |
 
-While there are more than 100 queues, one that has been empty for 10 minutes is deleted, and its next job restarts its
-totals.
+A queue's totals restart if it is [deleted as idle](python/nodes.md#nodequeues).
 """
 
 
