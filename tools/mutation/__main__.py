@@ -30,10 +30,13 @@ from tools.mutation.verdicts import Verdict, judge, score
 
 BUILD: Final = ROOT / "build/mutants"
 
+TEST_TOOLS: Final = ("huton/sim/", "huton/testing/", "huton/fixtures.py")
+"""The parts of the package that run only in tests. All others are production code."""
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tools.mutation", description=__doc__)
-    parser.add_argument("modules", nargs="*", help="files or directories (default: tools/mutation/modules.txt)")
+    parser.add_argument("modules", nargs="*", help="files or directories (default: all production code)")
     parser.add_argument("--seed", type=int, default=0, help="(default: %(default)s)")
     parser.add_argument("--count", type=int, default=20, help="the number of mutants (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="(default: %(default)s)")
@@ -64,13 +67,16 @@ def main() -> None:
 
 
 def find_modules(commit: str, paths: Sequence[str]) -> list[str]:
-    """Return the modules of *commit* that *paths* name. Raise ``ValueError`` for a path that names none."""
-    listed = Path(__file__).with_name("modules.txt").read_text().splitlines()
-    defaults = [f"huton/{line}" for line in listed if line and not line.startswith("#")]
-    patterns = [Path(path).as_posix() for path in paths] or defaults
+    """Return the modules of *commit* that *paths* name, or without *paths* its production code.
+
+    Raises:
+        ValueError: a path names no module.
+    """
     files = [name for name in git("ls-tree", "-r", "--name-only", commit, "huton").split() if name.endswith(".py")]
-    modules = set()
-    for pattern in patterns:
+    if not paths:
+        return [name for name in files if not name.startswith(TEST_TOOLS)]
+    modules: set[str] = set()
+    for pattern in (Path(path).as_posix() for path in paths):
         if not (found := [name for name in files if fnmatch(name, pattern) or name.startswith(f"{pattern}/")]):
             raise ValueError(f"{pattern} names no committed module of huton")
         modules.update(name for name in found if not name.endswith("/__init__.py"))
