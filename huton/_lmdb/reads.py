@@ -92,7 +92,8 @@ class CheckedTree:
         first = self._neighbors(stop)[0] if reverse else self._neighbors(start)[1]
         if not start <= first < stop:
             return
-        last, count = stop if reverse else b"", FIRST_BATCH_ITEMS
+        last = stop if reverse else b""
+        count = left = FIRST_BATCH_ITEMS
         for page, offsets in self._leaves(stop if reverse else start, reverse):
             if first and offsets:
                 # The neighbors may be known from another path through the tree than the one that this scan takes.
@@ -101,12 +102,13 @@ class CheckedTree:
                 first = b""
             done = used_bytes = 0
             while done < len(offsets):
-                items, size = self._read_items(page, offsets[done : done + count], last, (start, stop), reverse)
+                items, size = self._read_items(page, offsets[done : done + left], last, (start, stop), reverse)
                 if not items:
                     self._check_end(page, offsets[done], last, reverse)
                     return
                 done, used_bytes, last = done + len(items), used_bytes + size, STATE_PREFIX + items[-1][0]
-                count = min(BATCH_GROWTH * count, len(page.data))
+                if not (left := left - len(items)):  # A list that the end of a page has cut short does not count.
+                    count = left = min(BATCH_GROWTH * count, len(page.data))
                 yield items
             if not reverse:
                 page.check_sizes(used_bytes, len(page.offsets) - len(offsets))

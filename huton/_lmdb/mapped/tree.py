@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import chain
 from struct import Struct
 from struct import error as struct_error
 from typing import Final
@@ -92,12 +91,12 @@ class MappedTree:
             raise Unreadable
         return value
 
-    def scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records in ``start <= key < stop``. Raises ``Unreadable`` like ``get``, and for a long key."""
+    def batches(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[list[Item]]:
+        """Yield lists of the records in ``start <= key < stop``. Raises like ``get``, and also for a long key."""
         if max(len(start), len(stop or b"")) > PLAIN_KEY_BYTES_MAX:
             raise Unreadable
         batches = self._tree.batches(STATE_PREFIX + start, STATE_STOP if stop is None else STATE_PREFIX + stop, reverse)
-        return chain.from_iterable(iter(partial(self._next_batch, batches), None))
+        return iter(partial(self._next_batch, batches), None)
 
     def _next_batch(self, batches: Iterator[list[Item]]) -> list[Item] | None:
         try:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import mmap
 import os
 import weakref
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from threading import Lock, current_thread, main_thread  # noqa: TID251  # starts no thread; the callers may be threads
 from typing import Final, NoReturn, TypeVar
@@ -487,9 +487,16 @@ class _QueryState(DirectQueryState):
             raise Unreadable
         with self._lock:
             keys = state.changes.first_keys(start, stop, reverse, self._records_max + 1)  # More than it may read.
-        found: Iterator[KeyChange] = state.tree.scan(start, stop, reverse)
-        if keys:
-            found = merge_changes(zip(keys, map(state.read, keys), strict=True), found, reverse)
+        batches = state.tree.batches(start, stop, reverse)
+        if not keys:
+            return chain.from_iterable(map(self._checked_batch, batches))
+        changes = zip(keys, map(state.read, keys), strict=True)
+        return self._checked_changes(merge_changes(changes, chain.from_iterable(batches), reverse))
+
+    def _checked_batch(self, items: list[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
+        return items if self._count_plain([record for _, record in items]) else self._checked_changes(items)
+
+    def _checked_changes(self, found: Iterable[KeyChange]) -> Iterator[tuple[bytes, bytes]]:
         check = self._checked
         for key, stored in found:
             if (record := check(key, stored)) is not None:

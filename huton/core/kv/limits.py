@@ -190,7 +190,7 @@ def check_keys(keys: Sequence[bytes]) -> tuple[bytes, ...]:
     """
     if not 1 <= len(keys) <= KEYS_MAX:
         raise InvalidRequest(f"expected 1 to {KEYS_MAX:,} keys, got {len(keys):,}")
-    return tuple([check_key(key) for key in keys])
+    return tuple([key if type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX else check_key(key) for key in keys])
 
 
 def check_items(

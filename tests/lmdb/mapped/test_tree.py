@@ -70,6 +70,10 @@ def test_item_inside_a_value_is_not_found(environment: lmdb.Environment) -> None
     assert open_tree(environment).get(b"abc") == b"true"
 
 
+def scan(tree, start, stop, reverse):
+    return [item for batch in tree.batches(start, stop, reverse) for item in batch]
+
+
 def test_tree_is_unreadable_after_the_next_commit(environment: lmdb.Environment) -> None:
     commit(environment, {b"a": b"1"})
     tree = open_tree(environment)
@@ -78,7 +82,7 @@ def test_tree_is_unreadable_after_the_next_commit(environment: lmdb.Environment)
     with pytest.raises(Unreadable):
         tree.get(b"b")
     with pytest.raises(Unreadable):
-        next(tree.scan(b"", None, False))
+        next(tree.batches(b"", None, False))
     with pytest.raises(Unreadable):
         open_tree(environment, age=1)
     commit(environment, {b"c": b"3"})
@@ -106,7 +110,7 @@ def test_corrupt_file_never_yields_a_wrong_value(environment: lmdb.Environment) 
                     assert tree.get(key) == value
                     answers += 1
             scans += 1
-            assert list(tree.scan(b"", None, False)) == list(expected.items())
+            assert scan(tree, b"", None, False) == list(expected.items())
     assert (answers > 1000, scans > 10) == (True, True)
 
 
@@ -115,11 +119,11 @@ def test_scan_covers_its_range_and_leaves_long_keys_to_the_node(environment: lmd
     commit(environment, {b"a": b"1", b"b": b"2", longest: b"3", b"d" * (PLAIN_KEY_BYTES_MAX + 1): b"a slot"})
     tree = open_tree(environment)
 
-    assert list(tree.scan(b"b", b"d", True)) == [(longest, b"3"), (b"b", b"2")]
-    assert (list(tree.scan(longest, b"d", False)), tree.get(longest)) == ([(longest, b"3")], b"3")
+    assert scan(tree, b"b", b"d", True) == [(longest, b"3"), (b"b", b"2")]
+    assert (scan(tree, longest, b"d", False), tree.get(longest)) == ([(longest, b"3")], b"3")
     for start, stop in ((b"d", None), (longest + b"c", b"d"), (b"a", longest + b"c")):
         with pytest.raises(Unreadable):
-            list(tree.scan(start, stop, False))
+            scan(tree, start, stop, False)
 
 
 def test_value_sizes_up_to_the_limit_are_read(environment: lmdb.Environment, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -403,6 +403,25 @@ def test_large_scan_is_not_attempted_again_for_a_while(store: Store, count: int,
     assert len(store.reader.try_query(scan(), None)) == count - 1
 
 
+def test_large_page_leaves_expired_keys_and_the_limits_to_the_node(store: Store, monkeypatch) -> None:
+    """A page counts whole lists of records at once. It must decline wherever a count of each record would."""
+    monkeypatch.setattr(mapped_reader, "boot_clock_ns", lambda: 100)
+    store.overlay.cluster_time = 5
+    store.write({b"%c%03d" % (prefix, number): b"" for prefix in b"abc" for number in range(400)})
+    store.write({b"b200": b""}, expiry=10)
+    store.write({b"c%03d" % number: b"" for number in range(250)}, expiry=5)
+    store.write({b"d%d" % number: bytes(DIRECT_BYTES_MAX // 2) for number in range(4)})
+    store.checkpoint()
+    store.publisher.publish(store.revision, DATA_VERSION, is_linearizable=True, clock_offset=-90)
+
+    def read(prefix, limit=None):
+        return store.reader.try_query(PageQuery(b"b", prefix, None, None, False, True, limit), None)
+
+    assert read(b"a") == ([(b"a%03d" % number, b"") for number in range(400)], False)
+    assert read(b"b", 150)[1] is True
+    assert (read(b"b"), read(b"c", 100), read(b"d")) == (DECLINED,) * 3
+
+
 def test_scan_does_not_return_a_deleted_key_behind_many_others(store: Store) -> None:
     keys = [b"%03d" % number for number in range(2 * DIRECT_RECORDS_MAX)]
     store.write(dict.fromkeys(keys, b""))
