@@ -419,7 +419,7 @@ def test_large_page_leaves_expired_keys_and_the_limits_to_the_node(store: Store,
 
     assert read(b"a") == ([(b"a%03d" % number, b"") for number in range(400)], False)
     assert read(b"b", 150)[1] is True
-    assert (read(b"b"), read(b"c", 100), read(b"d")) == (DECLINED,) * 3
+    assert (read(b"b"), read(b"c", 100), read(b"d"), store.reader.try_query(scan(b"a"), None)) == (DECLINED,) * 4
 
 
 def test_scan_does_not_return_a_deleted_key_behind_many_others(store: Store) -> None:
