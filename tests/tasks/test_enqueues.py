@@ -12,14 +12,14 @@ from itertools import count
 import pytest
 
 import huton
-from huton.tasks import Task, Tasks
+from huton.tasks import StepFailed, Task, Tasks
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete
 from huton.tasks._replay import Replayer
 from huton.tasks._workflows import enqueues
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import declare, in_memory, in_memory_and_simulated, work
+from tests.tasks.simulated import declare, every_style, in_memory, in_memory_and_simulated, work
 
 
 async def named(context, body):
@@ -206,6 +206,57 @@ def test_a_timeout_that_expires_together_with_a_sleep():
 @pytest.mark.slow
 def test_a_removed_call_that_lets_an_enqueue_overtake_a_saved_one():
     assert random_deployments.check_seed(10536).total() == random_deployments.ROUNDS
+
+
+@every_style
+@pytest.mark.parametrize("recovery", ["next try", "other error", "retry", "retry after refund"])
+@in_memory
+def test_a_call_that_has_reacted_to_a_forgotten_failure_holds_up_no_other(tasks, style, recovery):
+    mails, errors = [], ["ValueError", "KeyError"] if recovery == "other error" else ["KeyError"]
+    task = tasks.task(lambda subject: mails.append(subject), name="mail")
+    enqueue, alerts = task.enqueue if style == "plain" else task.aenqueue, errors[::-1]
+
+    def charge():
+        if errors:
+            raise KeyError if errors.pop() == "KeyError" else ValueError
+
+    async def flow(context):
+        try:
+            await resolved(context.step("charge", charge))
+        except StepFailed as error:
+            if recovery == "retry after refund":
+                await resolved(context.step("refund", int))
+            await resolved(enqueue(error.error_type.removeprefix("builtins.")))
+            raise
+        await resolved(enqueue("paid"))
+        await resolved(context.sleep("replay", 0))
+
+    run = declare(tasks, style, flow, tries=1 if recovery.startswith("retry") else 3).enqueue()
+    work(tasks, style, 5, 5)
+    if recovery.startswith("retry"):
+        run.retry(force=True)
+        work(tasks, style)
+
+    assert (run.info().status, mails) == ("successful", [*alerts, "paid"]), run.info().errors
+    assert len(run.info().errors) == len(alerts)
+
+
+@every_style
+@in_memory
+def test_a_call_that_has_reacted_to_a_saved_failure_must_keep_its_arguments(tasks, style):
+    mails, numbers = [], count()
+    task = tasks.task(lambda number: mails.append(number), name="mail")
+
+    async def flow(context):
+        with suppress(StepFailed):
+            await resolved(context.step("charge", int, "x"))
+        await resolved((task.enqueue if style == "plain" else task.aenqueue)(next(numbers)))
+        await resolved(context.sleep("replay", 1))
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style, 1.2)
+
+    assert (has_stopped(run), mails) == (True, [0])
 
 
 def mailer(script, mails, *, fields=(), style="plain"):

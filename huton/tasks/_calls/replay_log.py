@@ -16,6 +16,7 @@ are modules of ``huton.tasks._workflows``.
     native/NAME          the one of those that the block NAME has taken over
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
     optional/NAME        true for a call of ``enqueue`` that a replay may skip, ``BEFORE_RETRY`` or ``KEYED``
+    reaction/NAME        true for such a call once the failure that has led to it is saved
     abandoned/N          the name of a call that the workflow has cancelled
     resumable/NAME       true for such a call after a failed try; it may begin although later steps are saved
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it

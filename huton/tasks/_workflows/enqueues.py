@@ -23,11 +23,11 @@ from typing import Any, Final, cast, get_args
 
 from huton._runtime.runs.records import Call, Step, StepKind, derive_id, evolve, is_replay_log, is_timeout
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.replay_log import ReplayLog
+from huton.tasks._calls.replay_log import RESTART_KEY, ReplayLog
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
 from huton.tasks._workflows.branches import Branches
-from huton.tasks._workflows.history import History
+from huton.tasks._workflows.history import History, Order
 from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks.errors import ReplayMismatch
 from huton.tasks.task import Task
@@ -62,7 +62,7 @@ class Enqueues:
             self._listed[name] = len(self._listed)
             if ("transact", name) not in history.records:
                 self._interrupted.setdefault(task, {})[name] = arguments
-        self._expected: Final[dict[str, list[str]]] = {}  # For a new call, the saved ones that it may stand for.
+        self._expected: Final[dict[str, list[tuple[Order, str]]]] = {}  # The saved calls that a new one may stand for.
         self._others: Final[list[str]] = []  # The calls that have a key, or whose error is saved.
         self._counts: Final = Counter[str]()
         self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
@@ -106,7 +106,8 @@ class Enqueues:
                     name = _first_equal(other, interrupted)
                     break
             else:
-                self._expected[name] = expected
+                saved = ((self._history.find("transact", each), each) for each in expected if self._must_repeat(each))
+                self._expected[name] = sorted((found[0], each) for found, each in saved if found)
         unrepeated.pop(name, None)
         interrupted.pop(name, None)
         return name
@@ -154,12 +155,10 @@ class Enqueues:
             elif block := first_due(blocks):
                 self._blocks.unwind(block)
             recorded.expect(None)
-        expected = self._expected.pop(name, ())
-        orders = {each: found[0] for each in expected if (found := self._history.find("transact", each))}
-        for saved in sorted(orders, key=orders.__getitem__):
+        for order, saved in self._expected.pop(name, ()):
             if branches is not None and saved in self._unrepeated[task]:
                 # Until that turn, another branch can repeat the saved call, or cancel this one.
-                await branches.turn(orders[saved], within=blocks)
+                await branches.turn(order, within=blocks)
             if saved in self._unrepeated[task]:
                 problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
                 advice = "If the code has changed, restore it. Otherwise use context.start, or compute them in a step"
@@ -181,6 +180,11 @@ class Enqueues:
                 if (cause := replay_log.latest) is not None and cause is not before and is_timeout(cause.name):
                     self._recorded_outcome(name).interrupted()
             raise
+
+    def _must_repeat(self, name: str) -> bool:
+        """Return False if the saved call *name* may have reacted to a failure that a try or a retry has forgotten."""
+        get, (created, _) = self._replay_log.get, self._history.records["transact", name]
+        return created > (get(RESTART_KEY) or 0) and bool(get(f"reaction/{name}") or not get(f"optional/{name}"))
 
     def _recorded_outcome(self, name: str) -> RecordedOutcome:
         return RecordedOutcome(self._attempt, self._replay_log, "enqueue", name, 1)

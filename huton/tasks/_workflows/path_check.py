@@ -174,6 +174,7 @@ class PathCheck:
     def excuse(self, enqueue: str) -> None:
         """Let later replays skip the call *enqueue*. It reacts to a failed step, which may succeed in the next try."""
         self._replay_log.put(f"optional/{enqueue}", True)
+        self._replay_log.put(f"reaction/{enqueue}", True, self._attempt.failures[-1])
 
     def skipped(self, new_step: str | None, after: Order | None = None) -> str | None:
         """Return the oldest saved step that the replay has not reached, as it is about to begin *new_step*.
