@@ -43,7 +43,7 @@ SLOW_READ_S: float = 0.1
 
 SLOW_READ_MESSAGE: Final = (
     "a read without await blocked the event loop for %.0f ms: await it instead, in a transaction through "
-    "bucket.within(transaction)"
+    "bucket.within(transaction). The function of context.transact cannot await, so make its workflow a plain function"
 )
 
 CONNECT_RETRY_S: Final = 0.005

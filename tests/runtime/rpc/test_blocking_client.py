@@ -293,3 +293,4 @@ def test_the_first_slow_read_in_an_event_loop_is_logged(script, monkeypatch, cap
     run(read)
 
     assert ["250 ms" in message for message in caplog.messages] == [True]
+    assert "context.transact cannot await" in caplog.text
