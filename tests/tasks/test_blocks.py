@@ -768,6 +768,40 @@ def test_a_block_expires_after_it_has_caught_the_failure_of_a_task_group(tasks, 
     assert flow.enqueue().result(5) == "late"
 
 
+@pytest.mark.parametrize("outer", ["none", "in cleanup", "in handler"])
+@pytest.mark.parametrize("undo", ["caught", "from a task", "raised"])
+@in_memory
+def test_a_block_expires_although_a_task_group_of_its_cleanup_fails(tasks, undo, outer):
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        async def add(group):
+            group.create_task(context.step("undo", int, "x"))
+
+        async def limited():
+            with context.timeout("limit", 1):
+                try:
+                    await context.event("never")
+                finally:
+                    with suppress(*[ExceptionGroup] * (undo != "raised")):
+                        async with asyncio.TaskGroup() as group:
+                            await (asyncio.create_task(add(group)) if undo == "from a task" else add(group))
+                    if outer == "in cleanup":
+                        await context.event("undone")
+
+        with suppress(TimeoutError), context.timeout("outer", 3):
+            try:
+                await limited()
+            except (TimeoutError, ExceptionGroup):
+                if outer == "in handler":
+                    await context.event("nor this")
+        return asyncio.current_task().cancelling()
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", 1.5, 2)
+
+    assert run.result(0) == 0
+
+
 @pytest.mark.parametrize("canceller", ["task", "group", "block"])
 @pytest.mark.parametrize("cleanup", ["finally", "group", "gather", "handler"])
 @in_memory

@@ -526,8 +526,9 @@ def test_a_step_that_waits_for_another_branch_does_not_begin_once_an_error_has_c
 
 
 @pytest.mark.parametrize("wrapper", ["none", "shield", "gather"])
+@pytest.mark.parametrize("start", [asyncio.create_task, asyncio.Task], ids=["create_task", "Task"])
 @in_memory
-def test_the_cleanup_of_a_lost_race_follows_its_step_even_in_a_new_task(tasks, wrapper):
+def test_the_cleanup_of_a_lost_race_follows_its_step_even_in_a_new_task(tasks, wrapper, start):
     effects = []
 
     @tasks.workflow(tries=1)
@@ -540,7 +541,9 @@ def test_the_cleanup_of_a_lost_race_follows_its_step_even_in_a_new_task(tasks, w
                 await {"none": lambda it: it, "shield": asyncio.shield, "gather": context.gather}[wrapper](refund)
                 raise
 
-        await race(context, "patience", 1, pay())
+        task = start(pay())
+        await context.sleep("patience", 1)
+        task.cancel()
         await context.sleep("replay", 10)
 
     run = flow.enqueue()
@@ -616,7 +619,7 @@ def test_a_step_that_is_cancelled_just_before_its_function_is_called_does_not_be
 
 @pytest.mark.parametrize("library", ["context", "asyncio"])
 @in_memory
-def test_a_failed_try_saves_a_long_step_and_says_if_that_is_cancelled(tasks, library, caplog):
+def test_a_failed_try_saves_a_long_step_and_says_that_it_waits(tasks, library, caplog):
     @tasks.workflow(tries=1)
     async def flow(context):
         upload = context.step("upload", asyncio.sleep, GRACE_S * 3)
@@ -626,7 +629,25 @@ def test_a_failed_try_saves_a_long_step_and_says_if_that_is_cancelled(tasks, lib
     work(tasks, "asyncio")
 
     assert [step.name for step in run.info().steps] == ["upload"]
-    assert ("the end of the try is held up" in caplog.text) == (library == "context")
+    assert "the end of the try is held up" in caplog.text
+    assert "context.using(timeout=" in caplog.text
+
+
+@async_styles
+@pytest.mark.parametrize("library", ["context", "asyncio"])
+@in_memory
+def test_the_time_limit_of_a_heartbeat_ends_a_failed_try(tasks, style, library):
+    async def beat():
+        await current_runtime().sleep(10_000)
+
+    async def flow(context):
+        heartbeat = context.using(timeout=60).step("beat", beat)
+        await (context if library == "context" else asyncio).gather(heartbeat, context.step("parse", int, "x"))
+
+    run, began = declare(tasks, style, flow, tries=1).enqueue(), time.time()
+    work(tasks, style)
+
+    assert (run.info().status, time.time() - began < 70) == ("failed", True)
 
 
 @async_styles

@@ -18,7 +18,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from itertools import count
 from queue import SimpleQueue
-from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -71,6 +71,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         self._future_numbers: Final = count()
         self._watchers: Final[dict[int, object]] = {}  # By id, the callbacks that have got a future without a number.
         self._watches_unnumbered = False  # Whether one of those is running.
+        self._subject: object = None  # The first argument of the running callback, such as a task that has ended.
         self._ready: Final[deque[tuple[asyncio.Handle, Context, Callable[..., object], tuple[Any, ...]]]] = deque()
         self._to_loop: Final[SimpleQueue[Future[Any] | None]] = SimpleQueue()
         self._to_host: Final[SimpleQueue[Callable[[], Awaitable[Any]] | BaseException | None]] = SimpleQueue()
@@ -139,7 +140,8 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         """``cancellations`` after the latest one of the calling task, or of the task whose cleanup has started it."""
         if isinstance(task := asyncio.current_task(self), _Task):
             return task.cancelled_at
-        return self.cancellations if task is not None and task.cancelling() else 0
+        # ``asyncio.Task(...)`` makes a task whose cancellation nothing counts, so it may have come just now.
+        return self.cancellations + 1 if task is not None and task.cancelling() else 0
 
     def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks are paused, so its duration changes no order."""
@@ -184,7 +186,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
             if not self._ready or must_halt():
                 return
             handle, context, callback, args = self._ready.popleft()
-            self._watches_unnumbered = id(callback) in self._watchers
+            self._watches_unnumbered, self._subject = id(callback) in self._watchers, args[0] if args else None
             try:
                 if not handle.cancelled():
                     context.run(callback, *args)
@@ -192,7 +194,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
                 pass
             except (Exception, asyncio.CancelledError) as error:
                 self.call_exception_handler({"message": "a callback has failed", "exception": error})
-            self._watches_unnumbered = False
+            self._watches_unnumbered, self._subject = False, None
         self.on_misuse("polling")
 
     def _close_generator(self, generator: Any) -> None:
@@ -224,6 +226,8 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         self._tasks[task := _Task(next(self._task_numbers), _Guarded(self, coro), loop=self, **options)] = None
         task.add_done_callback(self._tasks.pop)
         task.cancelled_at = self.cancelled_at
+        if isinstance(parent := asyncio.current_task(self), _Task):
+            task.cleans_up = parent.cleans_up | ({hash(parent): parent.cancelling()} if parent.cancelling() else {})
         return task
 
     def get_debug(self) -> bool:
@@ -272,18 +276,32 @@ class _Future(_Numbered, asyncio.Future[Any]):
         super().set_result(result)
 
 
+class _Request(NamedTuple):
+    """A cancellation of a task by a callback.
+
+    Attributes:
+        error: the one that has delivered it.
+        depth: if the end of a descendant has caused it, the task's ``cancelling`` when it started that descendant.
+    """
+
+    error: BaseException | None = None
+    depth: int = 0
+
+
 class _Task(_Numbered, asyncio.Task[Any]):
     """A task of the loop.
 
     Attributes:
-        requests: by its place in ``cancelling``, each cancellation by a callback, with the error that has delivered it.
+        requests: by its place in ``cancelling``, each cancellation by a callback.
+        cleans_up: by the number of each ancestor that was cancelled when it started this line, its ``cancelling``.
     """
 
     cancelled_at = 0
     _was_asked = False
 
     def __init__(self, number: int, *args: Any, **options: Any) -> None:
-        self.requests: dict[int, BaseException | None] = {}
+        self.requests: dict[int, _Request] = {}
+        self.cleans_up: dict[int, int] = {}
         super().__init__(number, *args, **options)
 
     def cancel(self, msg: Any = None) -> bool:
@@ -291,9 +309,10 @@ class _Task(_Numbered, asyncio.Task[Any]):
         if isinstance(sys.exception(), Exception):  # As in a task group whose own block has failed.
             loop.errors += 1
         self.cancelled_at = loop.cancellations = loop.cancellations + 1
-        self.requests = {number: error for number, error in self.requests.items() if number < self.cancelling()}
+        self.requests = {number: each for number, each in self.requests.items() if number < self.cancelling()}
         if asyncio.current_task(loop) is None:
-            self.requests[self.cancelling()] = None
+            depth = loop._subject.cleans_up.get(hash(self), 0) if isinstance(loop._subject, _Task) else 0
+            self.requests[self.cancelling()] = _Request(depth=depth)
         return super().cancel(msg)
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
@@ -317,11 +336,30 @@ def count_cancellations(task: asyncio.Task[Any], error: BaseException, earlier: 
     Before Python 3.13, ``cancelling`` keeps counting the one with which a failed task group has woken its task. The
     group has dropped the error of that one, so it is not among those that *error* has replaced.
     """
-    requests, numbers = task.requests if isinstance(task, _Task) else {}, range(earlier, task.cancelling())
-    handled: list[BaseException | None] = [error]
+    dropped, numbers = _dropped_requests(task, error), range(earlier, task.cancelling())
+    first = next((each for each in numbers if each not in dropped), earlier)
+    # A later one still counts unless it comes from the cleanup: a group that is ending also drops those of others.
+    return sum(each not in dropped or dropped[each].depth <= earlier for each in numbers if each >= first)
+
+
+def uncancel(task: asyncio.Task[Any], earlier: int) -> None:
+    """Take back a cancellation of *task* after the *earlier* ones, and those left by the task groups of its cleanup."""
+    if isinstance(task, _Task):
+        dropped, numbers = _dropped_requests(task, sys.exception()), range(task.cancelling())
+        kept = [each for each in numbers if each < earlier or each not in dropped or dropped[each].depth <= earlier]
+        task.requests = {new: task.requests[old] for new, old in enumerate(kept) if old in task.requests}
+        for _ in range(len(numbers) - len(kept)):
+            task.uncancel()
+    task.uncancel()
+
+
+def _dropped_requests(task: asyncio.Task[Any], error: BaseException | None) -> dict[int, _Request]:
+    """Return the ``requests`` of *task* that were delivered, but neither by *error* nor by one that it has replaced."""
+    handled = [None, error]
     while (last := handled[-1]) is not None and last.__context__ not in handled:
         handled.append(last.__context__)
-    return task.cancelling() - next((each for each in numbers if requests.get(each) in handled), earlier)
+    requests = task.requests if isinstance(task, _Task) else {}
+    return {number: each for number, each in requests.items() if each.error not in handled}
 
 
 async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
@@ -367,7 +405,7 @@ class _Guarded:
         interruption = self._loop.interruption  # It also replaces the errors of the tasks that this one awaits.
         is_interrupted = self._loop.ending is interruption and not isinstance(error, GeneratorExit)
         if isinstance(task := asyncio.current_task(self._loop), _Task):
-            task.requests = {number: earlier or error for number, earlier in task.requests.items()}
+            task.requests = {number: it._replace(error=it.error or error) for number, it in task.requests.items()}
         return self._step(self._coroutine.throw, interruption() if is_interrupted else error)
 
     def close(self) -> None:

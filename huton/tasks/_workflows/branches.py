@@ -133,8 +133,8 @@ class Branches:
         self.loop.end(Suspended)
         has_succeeded = has_ended and not attempt.waits and not main.cancelled() and main.exception() is None
         while not has_succeeded and len(self._steps) > len(self._starting) + len(self._ended):
-            self._changed = self.runtime.event()
-            await self._await_orphans(self._changed, "the end of the try")
+            self._changed, advice = self.runtime.event(), "limit an endless one with context.using(timeout=...)"
+            await self._await_steps(self._changed, f"the end of the try is held up by a running step: {advice}")
         if not has_ended:
             raise Suspended
         return main.result()
@@ -191,7 +191,7 @@ class Branches:
         async def run() -> None:
             while not running.future.done() and (left := [each for each in earlier if not each.future.done()]):
                 event = self.runtime.event_of(left[-1].future, running.future)
-                if not await self._await_orphans(event, "the next step"):
+                if not await self._await_steps(event, "the next step is held up by a step of a cancelled branch"):
                     self._interrupt(*left)
             await running.run(operation)
             self._ended[running] = done
@@ -300,11 +300,11 @@ class Branches:
         attempt.waits.update(waits)
         attempt.is_over = True
 
-    async def _await_orphans(self, event: Any, subject: str) -> bool:
-        """Return whether *event* is set within ``GRACE_S``. Otherwise log if a cancelled task's step is running."""
+    async def _await_steps(self, event: Any, warning: str) -> bool:
+        """Return whether *event* is set within ``GRACE_S``. Otherwise log *warning*."""
         await self.runtime.wait(event, GRACE_S)
-        if not event.is_set() and any(each.future.running() for each in self._orphans):
-            self._attempt.logger.warning("%s: %s is held up by a step of a cancelled branch", self._attempt, subject)
+        if not event.is_set():
+            self._attempt.logger.warning("%s: %s", self._attempt, warning)
         return bool(event.is_set())
 
     def _interrupt(self, *steps: Running) -> None:
