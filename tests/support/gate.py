@@ -96,8 +96,8 @@ DEFERRED = (
     *_files("system/cluster", "fleet leader_shutdown long_keys prototype_regressions recover"),
     *_files("system/web_servers", "upgrade workers"),
     *_files("tasks", """
-        blocks branches deployments enqueues fixture fixture_with_others functions history hooks limits limits_model
-        migration path_check pools retries speculation tries values worker
+        blocks branches deployments enqueues fixture fixture_with_others functions history limits_model migration
+        path_check speculation tries values worker
     """),
     "api/queues/test_periodic.py::test_each_slot_is_enqueued_once_under_faults",
     "api/queues/test_tries.py::test_backlog_that_filled_the_store_drains_with_its_writes_and_further_jobs",
@@ -256,7 +256,7 @@ FEATURES = {
     "Background tasks and durable workflows": [
         "guarantees/promises/test_tasks.py",
         "tasks/test_guarantees.py",
-        "tasks/test_workflows.py",
+        *_files("tasks", "hooks limits pools retries workflows"),
     ],
     "Redis": ["server/redis/test_libraries.py"],
     "HTTP": _pages("reference/http"),
