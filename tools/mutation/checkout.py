@@ -64,7 +64,7 @@ class Checkout:
         Raises:
             Stopped: the event *stop* is set.
         """
-        temporary = tempfile.mkdtemp(prefix="m")
+        temporary = tempfile.mkdtemp(prefix="m", dir="/tmp")  # The directory of nox is too long for Unix sockets.
         Path(temporary).chmod(0o755)  # Some tests act as other users.
         variables = {"CI": "true", "TMPDIR": temporary, "PATH": f"{self._bin}{os.pathsep}{os.environ['PATH']}"}
         environment = {**os.environ, **self._ports, **variables}

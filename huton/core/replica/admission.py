@@ -344,10 +344,11 @@ class Admission:
 
     def _entry_room(self) -> int:
         """Return how much one entry may add, for the active member with the least address space."""
-        room, state = UNLIMITED, self._raft.state
-        since = state.cluster_time - SILENT_TIMEOUTS * state.config.election_timeout_ns
+        room, raft = UNLIMITED, self._raft
         for peer, size in self._memories.items():
-            if peer in state.progress and state.progress[peer].last_contact_at > since:
+            progress = raft.progress.get(peer)
+            silent_ns_max = SILENT_TIMEOUTS * raft.config.election_timeout_ns
+            if progress is not None and raft.cluster_time - progress.last_contact_at < silent_ns_max:
                 room = min(room, size)
         return room
 
