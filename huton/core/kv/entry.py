@@ -1,16 +1,21 @@
-"""The ``KeyValue`` class. This module is not compiled, because a compiled class cannot omit a field from ``==``."""
+"""``KeyValue`` and its form in replies. A compiled class cannot omit a field from ``==``, so this is not compiled."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
 import attrs
 
+from huton._util.pacing import paced
 from huton._util.public import public
 from huton._util.tuples import quote_key
 from huton.errors import WrongType
+
+KeyValueFields = tuple[bytes, bytes | tuple[str, int], int, int, int, float]
+"""The fields of a ``KeyValue``, as a reply contains them. A collection has its type and length in place of a value."""
 
 
 @public("huton")
@@ -70,3 +75,33 @@ class CollectionEntry(KeyValue):
 def string_size(entry: KeyValue) -> int:
     """Return the length of the value of *entry*, or 0 if the key holds a collection."""
     return 0 if isinstance(entry, CollectionEntry) else len(entry.value)
+
+
+def to_fields(entries: Sequence[KeyValue | None]) -> list[KeyValueFields | None]:
+    """Return the fields of each of *entries*, for a reply."""
+    return [
+        None
+        if entry is None
+        else (
+            entry.key,
+            (entry.type, entry.length) if isinstance(entry, CollectionEntry) else entry.value,
+            entry.create_revision,
+            entry.mod_revision,
+            entry.version,
+            entry.ttl,
+        )
+        for entry in paced(entries)
+    ]
+
+
+def from_fields(entries: Sequence[KeyValueFields | None]) -> list[KeyValue | None]:
+    """The inverse of ``to_fields``."""
+    return [None if fields is None else to_entry(fields) for fields in entries]
+
+
+def to_entry(fields: KeyValueFields) -> KeyValue:
+    """Return the entry that has *fields*."""
+    key, value, create_revision, mod_revision, version, ttl = fields
+    if isinstance(value, bytes):
+        return KeyValue(key, value, create_revision, mod_revision, version, ttl)
+    return CollectionEntry(key, create_revision, mod_revision, version, ttl, type=value[0], length=value[1])
