@@ -181,7 +181,7 @@ class Inspector:
         last, self._last_tree = self._last_tree, (file, transaction, tree)
         if last is not None and last[0] == file and last[1] < transaction:
             with suppress(Unreadable):
-                self._expect(next(last[2].scan(b"k", None, False), None), DECLINED, "LMDB has committed since")
+                self._expect(next(last[2].batches(b"k", None, False), None), DECLINED, "LMDB has committed since")
 
     def _check_key(self, replica: Replica, key: bytes, read: _Read) -> None:
         scheduler, state, revision = self._scheduler, replica.raft.state, replica.revision
