@@ -144,7 +144,8 @@ RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
 MUTATION = "cosmic-ray>=8.9 uv"
-TASKS = "tests/contrib/django_tasks/tasks_check.py"
+TASKS_IN_PROCESS = "tests/contrib/django_tasks/test_backend.py"
+TASKS = f"{TASKS_IN_PROCESS} tests/contrib/django_tasks/tasks_check.py"
 PROMISES = "tests/guarantees/promises"
 ROUTES = f"{' '.join(files(f'{PROMISES}/test_*.py'))} {PROMISES}/search_check.py -k search_check"
 WINDOWS = "tests/system/windows/windows_check.py"
@@ -530,7 +531,12 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     ),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
-    "tasks": Check("Tests the task backend with real workers.", parallel_pytest, release=Form(TASKS, 1.1)),
+    "tasks": Check(
+        "Tests the task backend; the release adds worker processes.",
+        parallel_pytest,
+        gate=Form(f"{TASKS_IN_PROCESS} -n 0", 0.2),
+        release=Form(TASKS, 1.1),
+    ),
     "suite": Check(
         "Runs Django's tests of caches and sessions.",
         "python -m tests.contrib.django.suite {tmp}",

@@ -131,6 +131,14 @@ def test_every_source_sets_the_same_value_as_config(name: str, start: Start) -> 
         assert start(**{source: needed | {row.option or name: sample}})[name] == expected, source
 
 
+def test_the_help_shows_sizes_and_durations_with_a_unit() -> None:
+    defaults = {option.name: option.default for option in main.commands["agent"].params if option.show_default}
+    shown = [defaults[name] for name in settings_of_kind(Kind.BYTES, Kind.SECONDS) if name in defaults]
+
+    assert len(shown) > 5
+    assert [text for text in shown if not re.fullmatch(r"[\d.]{1,4}([MG]iB|[sh])", text)] == []
+
+
 def test_defaults_differ_only_for_the_client_ports(start: Start) -> None:
     config = Config(**BASE)
 

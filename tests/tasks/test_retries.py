@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from itertools import pairwise
 
@@ -11,7 +12,7 @@ import pytest
 import huton
 from huton.tasks import Fail, Retry, StepFailed, TaskError, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import current_runtime
-from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
+from tests.tasks.simulated import WORKERS, in_memory, simulated, start_worker, start_worker_on
 
 pytestmark = pytest.mark.slow
 
@@ -40,6 +41,19 @@ def test_a_task_knows_its_run(tasks):
     assert seen[0].idempotency_key == seen[1].idempotency_key != seen[2].idempotency_key
     with pytest.raises(TaskError, match="outside"):
         probe.function()
+
+
+@in_memory
+def test_the_log_counts_the_failed_tries_and_the_error_names_the_task(tasks, caplog):
+    run = tasks.task(lambda: 1 / 0, name="divide", tries=3, backoff=0).enqueue()
+    start_worker(tasks)
+
+    with pytest.raises(TaskFailed) as raised:
+        run.result()
+
+    assert re.findall(r"attempt (\d+)\D+(\d+)", caplog.text) == [("1", "3"), ("2", "3"), ("3", "3")]
+    assert "divide" in str(raised.value).splitlines()[0]
+    assert str(raised.value).endswith(raised.value.traceback.rstrip())
 
 
 @simulated

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from datetime import date
+from types import SimpleNamespace
 
 import pytest
 
 import huton
+from huton._runtime.runs import trees
 from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
+from huton.tasks._calls.runtimes import BLOCKING, complete
 from tests.tasks.simulated import simulated, start_worker
 
 
@@ -185,6 +188,34 @@ def test_cancel_retry_and_retention_cover_all_records_of_all_descendants(tasks):
 
     time.sleep(3)
     assert [key for name in tasks.node.buckets() for key in tasks.node.bucket(name)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commits", range(1, 7))
+@simulated
+def test_a_retry_takes_over_from_a_cancellation_that_is_still_descending(tasks, commits):
+    @tasks.workflow
+    def nest(context, depth):
+        return context.result(context.start("child", nest, depth - 1)) if depth else context.event("go")
+
+    access, results = tasks._connection.access(BLOCKING), []
+
+    async def transact_and_retry(change):
+        results.append(await access.transact(change))
+        if len(results) == commits:
+            assert run.retry()
+        return results[-1]
+
+    start_worker(tasks)
+    run = nest.enqueue(2)
+    time.sleep(1)
+    complete(trees.cancel(SimpleNamespace(transact=transact_and_retry, delete_job=access.delete_job), [run.id]))
+    time.sleep(3)
+
+    assert len(results) >= commits
+    assert [info.status for info in tasks.runs()] == ["waiting"] * 3
+    tasks.run(tasks.runs()[0].id).send("go", 7)
+    assert run.result() == 7
 
 
 @simulated

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import pickle
 import shutil
 import sys
@@ -18,7 +19,7 @@ from click.testing import CliRunner
 import huton
 import huton.aio
 import huton.sync
-from huton._api.bridge import deferred_start
+from huton._api.bridge import closable, deferred_start
 from huton._lmdb.mapped.closed import CLOSED_FILE, load_closed_state
 from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
 from huton.cli import main
@@ -328,3 +329,32 @@ def test_a_script_that_writes_launches_the_node_before_it_imports_trio(path: Pat
     )
 
     assert [run_script(code, each).split()[0] for each in (path, path.parent / "new")] == ["False", "False"]
+
+
+class Launched(Exception):
+    """The call would now start the node's process."""
+
+
+@pytest.mark.parametrize("name", ["Node", "Bucket"])
+def test_each_call_that_needs_the_node_launches_it_before_the_imports(
+    unopened: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """The two processes then import at the same time. Only ``get`` can do without the node."""
+
+    def launch(*_: object) -> None:
+        raise Launched
+
+    methods = dict(inspect.getmembers(getattr(huton, name), inspect.iscoroutinefunction))
+    public = [each for each in methods if not each.startswith("_") and hasattr(getattr(huton.sync, name), each)]
+    assert len(public) > 10
+    monkeypatch.setattr(closable, "launch_early", launch)
+    with huton.sync.open(unopened) as node:
+        handle = node if name == "Node" else node.bucket("b")
+        for method in (getattr(handle, each) for each in public if each != "get"):
+            parameters = inspect.signature(method).parameters.values()
+            required = [each for each in parameters if each.default is each.empty]
+            with pytest.raises(Launched):
+                method(
+                    *["k" for each in required if each.kind <= each.POSITIONAL_OR_KEYWORD],
+                    **{each.name: "k" for each in required if each.kind is each.KEYWORD_ONLY},
+                )

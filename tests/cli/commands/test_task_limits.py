@@ -10,7 +10,7 @@ import pytest
 
 import huton.sync
 from huton._runtime.runs.admin import limits
-from huton._runtime.runs.records import keys_of
+from huton._runtime.runs.records import STATUSES, index_prefix, keys_of
 from huton.tasks import Tasks
 from tests.cli.commands.task_harness import MARKUP, invoke
 from tests.runtime.node.cluster import free_address
@@ -93,6 +93,18 @@ def test_blocked_runs_count_as_waiting(shop):
         'huton_task_runs{bucket="tasks",status="waiting"} 4',
         'huton_task_runs_by_task{bucket="tasks",task="sync",status="waiting"} 3',
     }
+
+
+def test_a_run_is_listed_once_despite_stale_entries_in_the_indexes(shop):
+    """Workers of version 0.3 leave such entries."""
+    bucket = shop.tasks.node.bucket("tasks")
+    before = {status: shop.numbers("--status", status) for status in STATUSES}
+    places = [entry.key.decode().split("/", 2)[2] for entry in bucket.scan("index/")]
+
+    bucket.set_many({index_prefix(status) + place: b"" for status in ("running", "failed") for place in places})
+
+    assert {status: shop.numbers("--status", status) for status in STATUSES} == before
+    assert shop.numbers() == [0, 1, 2, 3, 4]
 
 
 def test_a_damaged_limit_hides_no_other_run(shop):

@@ -148,7 +148,9 @@ def test_a_signal_to_all_processes_lets_the_running_task_finish(shop, start):
     assert terminated.result() == -signal.SIGTERM
 
 
-@pytest.mark.parametrize(("pool", "loop"), [("async", "asyncio"), ("async", "trio"), ("processes", "trio")])
+@pytest.mark.parametrize(
+    ("pool", "loop"), [("threads", "asyncio"), ("async", "asyncio"), ("async", "trio"), ("processes", "trio")]
+)
 def test_the_worker_exits_after_the_grace_period(shop, start, pool, loop):
     run, worker = shop.hang_in_thread.enqueue(loop), start(f"--pool {pool} --loop {loop} --grace 0.3")
     wait_until(lambda: run.info().status != "ready")

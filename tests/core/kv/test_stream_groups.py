@@ -100,6 +100,17 @@ def test_stream_of_version_9_gets_groups_after_the_upgrade() -> None:
     assert run(harness, "XINFO GROUPS s")[0][b"lag"] == 1
 
 
+@pytest.mark.parametrize(
+    ("position", "delivered"), [("-", [b"1-0", b"2-0"]), ("0", [b"1-0", b"2-0"]), ("1", [b"2-0"]), ("$", []), ("+", [])]
+)
+def test_group_continues_after_the_position_that_is_set(position: str, delivered: list[bytes]) -> None:
+    harness = with_pending(1)
+    run(harness, f"XGROUP SETID s g {position}")
+    run(harness, "XREADGROUP GROUP g bob STREAMS s >")
+
+    assert [entry[0] for entry in run(harness, "XPENDING s g - + 9 bob")] == delivered
+
+
 def test_counters_stop_at_the_largest_integer() -> None:
     harness = with_pending(1)
     run(harness, f"XCLAIM s g ada 0 1 RETRYCOUNT {INTEGER_MAX} IDLE {INTEGER_MAX}")

@@ -93,6 +93,7 @@ def run(cluster: Cluster, *, is_writing: bool = False) -> list[Replica]:
 def test_only_a_majority_outvotes_a_member(states: str, verdicts: str) -> None:
     """A capital in *states* is a copy. In *verdicts*, O is outvoted, and d is disputed."""
     cluster = started(len(states))
+    same_until = cluster.nodes[cluster.leader()].status().commit_index
     for replica, state in zip(cluster.nodes.values(), states, strict=True):
         commit(replica.overlay, {b"k": state.lower().encode()})
         replica._applied.is_copy = state.isupper()
@@ -102,6 +103,7 @@ def test_only_a_majority_outvotes_a_member(states: str, verdicts: str) -> None:
     assert [replica.comparison.is_outvoted for replica in replicas] == [verdict == "O" for verdict in verdicts]
     assert [replica.offer_repair(0) for replica in replicas] == [verdict == "." for verdict in verdicts]
     assert {bool(replica.comparison.differing) for replica in replicas} == {len(set(states)) > 1}
+    assert [replica.comparison.agreed_index > same_until for replica in replicas] == [it == "." for it in verdicts]
 
 
 @pytest.mark.parametrize(("size", "version"), [(1, DATA_VERSION), (3, COMPARISON_SINCE - 1)])
@@ -127,6 +129,20 @@ def test_scan_depends_neither_on_slices_nor_on_later_writes(size: int, monkeypat
 
     assert results == results[:1] * 2 * size
     assert 20 < results[0].records < 25
+
+
+@pytest.mark.parametrize("asker", range(3))
+def test_requested_scan_does_not_wait_for_the_next_comparison(asker: int) -> None:
+    cluster = Cluster(3, versions=(DATA_VERSION, DATA_VERSION), compare_interval_ns=60_000 * MS)
+    cluster.elect()
+    cluster.open_sessions()
+    comparison = run(cluster)[asker].comparison
+
+    comparison.request_scan(cluster.now)
+    cluster.step(cluster.names[asker], Timeout())
+    run(cluster)
+
+    assert set(comparison.scans) == set(cluster.names)
 
 
 def test_sole_voter_does_not_outvote_its_learner() -> None:

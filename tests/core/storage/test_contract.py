@@ -81,8 +81,12 @@ def test_new_storage_is_not_bootstrapped(disk: Disk) -> None:
         lambda storage: storage.persist([persist_term(1)]),
         lambda storage: storage.read_log(Index(1), Index(1), 1),
         lambda storage: storage.checkpoint([], snapshot_at(0)),
+        lambda storage: storage.read_snapshot(),
+        lambda storage: storage.write_snapshot(snapshot_at(1), 0, b""),
+        lambda storage: storage.save_peers(b""),
+        lambda storage: storage.save_clock(b""),
     ],
-    ids=["recover", "persist", "read_log", "checkpoint"],
+    ids=["recover", "persist", "read_log", "checkpoint", "read_snapshot", "write_snapshot", "save_peers", "save_clock"],
 )
 def test_log_calls_fail_before_bootstrap(disk: Disk, call: Callable[[Storage], object]) -> None:
     storage = disk.open()

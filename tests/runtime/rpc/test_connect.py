@@ -24,6 +24,7 @@ from huton.core.wire.rpc import (
 from tests.runtime.rpc.contract import check_node
 from tests.runtime.rpc.nodes import connect
 from tests.support.agents import free_addresses
+from tests.support.cluster_keys import CLIENT
 from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -86,6 +87,7 @@ def test_wrong_argument_types_raise_config_error(tmp_path: Path) -> None:
             ({"token": "secret", "tls": "cert.pem"}, "tls: expected .*load_tls, got str"),
             ({"token": "secret", "request_timeout": "5"}, "request_timeout: expected a number of seconds, got str"),
             ({"token": "secret", "request_timeout": 0}, "request_timeout: 0 is not a positive"),
+            ({"tls": make_tls(tmp_path / "tls", "client"), "client_key": CLIENT}, "client_key, tls"),
         ):
             with pytest.raises(huton.ConfigError, match=message_text), connect(where, **arguments):
                 pass

@@ -7,8 +7,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from huton._api.publishing import publish_command
+from huton._runtime.backend.submit import submit
 from huton._server.redis import session
 from huton._server.redis.commands import pubsub
+from huton.core.kv.results import CallResult
 from huton.core.replica import subscriber_count, subscribers
 from tests.core.access.harness import log_in, open_secured, resp
 from tests.server.harness import make_server_context, open_servers, read_until
@@ -79,6 +82,26 @@ async def test_member_disconnects_its_subscribers_after_a_long_pause(tmp_path: P
         make_server_context(servers.node).reactor_backend.watchers.subscriber_counter.pause_count += 1
         await servers.node.publish("x", b"1")
         assert await read_until(client) == b""
+
+
+async def test_subscriber_that_is_disconnected_during_a_subscribe_gets_no_confirmation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The client would otherwise rely on a subscription that has already ended."""
+    async with open_servers(tmp_path) as servers, await servers.connect_resp() as a, await servers.connect_resp() as b:
+
+        async def confirm_after_a_pause(backend: object) -> object:
+            backend.watchers.subscriber_counter.pause_count += 1
+            await submit(backend, publish_command("x", b"1", 1), CallResult)
+            return await confirm(backend)
+
+        await expect(a, "SUBSCRIBE x", frame("subscribe", "x", 1))
+        confirm = pubsub.linearizable_state
+        with monkeypatch.context() as patch:
+            patch.setattr(pubsub, "linearizable_state", confirm_after_a_pause)
+            await a.send_all(b"SUBSCRIBE y\r\n")
+            assert b"subscribe" not in await read_until(a)
+        await expect(b, "PUBSUB NUMSUB x y", frame("x", 0, "y", 0))
 
 
 async def test_client_id_names_no_client_of_another_node(tmp_path: Path) -> None:

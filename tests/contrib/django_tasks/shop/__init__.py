@@ -1,1 +1,1 @@
-"""The Django project of ``tasks_check.py``. The variable ``SHOP`` names the directory for its data."""
+"""The Django project of the task backend's tests. The variable ``SHOP`` names the directory for its data."""
