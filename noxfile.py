@@ -30,7 +30,6 @@ from tools.checks.commands import (
     equal_traces,
     installs,
     last_release_suite,
-    lowest_versions,
     mix,
     newest_versions,
     parallel_pytest,
@@ -67,9 +66,6 @@ if not {"-s", "--session", "--sessions", "--"} & set(sys.argv):
 # The tests start hundreds of processes. Without cached bytecode, each one would compile all of huton.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-PYTHONS = tuple(nox.project.python_versions(PROJECT))
-NEWEST_PYTHON = PYTHONS[-1]
-
 COMMIT_MINUTES = 4
 """The budget of ``nox`` without arguments."""
 
@@ -89,13 +85,13 @@ VERSION_SENSITIVE = """
     tests/server/test_authentication.py tests/runtime/node/test_tls.py tests/lmdb/test_forks.py tests/lmdb/test_kill.py
     tests/lmdb/test_storage.py tests/tasks/test_body_loop.py tests/tasks/test_deployments.py
     tests/core/wire/test_codec.py tests/util/security/test_keys.py tests/util/test_annotations.py
-    tests/system/test_pythons.py
+    tests/system/test_lazy_imports.py
     tests/api/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
     tests/cli/commands/test_redis_copy.py::test_a_closed_idle_connection_is_reopened
     tests/cli/commands/test_redis_copy.py::test_a_read_only_user_suffices
     tests/cli/commands/test_redis_copy.py::test_tls_checks_the_certificate_and_the_host
 """
-"""Tests that use sockets, threads, files or other packages, where Python and dependency versions differ."""
+"""Tests that use sockets, threads, files or other packages, where the versions of dependencies differ."""
 
 BLACK_BOX = """
     tests/cli tests/system/cluster tests/system/macos tests/server/redis/test_libraries.py
@@ -137,19 +133,15 @@ def long_tests(name: str, subject: str, minutes: float) -> Check:
 
 SIM = "python -m huton.sim"
 PYTEST = f"pytest --numprocesses={JOBS}"
-OLDEST_AND_NEWEST = (PYTHONS[0], NEWEST_PYTHON)
 CLUSTER = "tests/system/cluster/test_embedded.py tests/system/cluster/test_recover.py"
 ARGUMENTS = "tests/api/test_arguments.py -k 'each_parameter and embedded'"
 RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
 MUTATION = "cosmic-ray>=8.9 uv"
-TASKS_IN_PROCESS = "tests/contrib/django_tasks/test_backend.py"
-TASKS = f"{TASKS_IN_PROCESS} tests/contrib/django_tasks/tasks_check.py"
 PROMISES = "tests/guarantees/promises"
 ROUTES = f"{' '.join(files(f'{PROMISES}/test_*.py'))} {PROMISES}/search_check.py -k search_check"
 WINDOWS = "tests/system/windows/windows_check.py"
-(LOWEST_DASK,) = (each.replace(">=", "==") for each in PROJECT["project"]["optional-dependencies"]["dask"])
 SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4"
 PYTHON_LIBRARIES = [name for name in tables("tests/compatibility/libraries/libraries.toml") if ".py" in name]
 WEB_APPLICATIONS = [Path(file).parent.name for file in files("tests/testing/web_mistakes/*/app.py")]
@@ -298,6 +290,35 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "Runs a benchmark; the nightly rounds take those that long-tools lacks.",
         "python -m benchmarks",
         nightly=Form(in_turn(["transactions --rounds 1", "watch --rounds 1"]), 1.5),
+    ),
+    "coverage": Check(
+        "Lists the lines that the quick tests do not run, and counts the branches of each package.",
+        coverage,
+        nightly=Form(QUICK, 6),
+        default=QUICK,
+    ),
+    "simulated-lines": Check(
+        "Counts the lines of each package that run under a seeded simulator.",
+        "python -m tools.sim_coverage lines",
+        nightly=Form("", 10),
+    ),
+    "cost": Check(
+        "Counts the bytecodes of requests, a task, a contended lock and a simulated test.",
+        "python -m tests.system.cost",
+        gate=Form("", 0.5),
+    ),
+    "mutants": Check(
+        "Draws random mutants, and prints those that the gate misses.", "python -m tools.mutation", needs=MUTATION,
+    ),
+    "mutation-tool": Check(
+        "Tests that tool.", "pytest", nightly=Form("tests/repository/mutation_check.py", 1.5), needs=MUTATION,
+    ),
+    "project": Check(
+        "Tests and type-checks a sample project that uses huton's fixtures.",
+        sample_project,
+        release=Form("", 1.7),
+        nightly=Form("", 2),
+        needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]",
     ),
 })
 define("lint", "Style, banned imports and layers.", f"-e . {groups('lint')}", {
@@ -532,10 +553,9 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
     "tasks": Check(
-        "Tests the task backend; the release adds worker processes.",
+        "Tests the task backend with worker processes.",
         parallel_pytest,
-        gate=Form(f"{TASKS_IN_PROCESS} -n 0", 0.2),
-        release=Form(TASKS, 1.1),
+        release=Form("tests/contrib/django_tasks/tasks_check.py", 1),
     ),
     "suite": Check(
         "Runs Django's tests of caches and sessions.",
@@ -550,18 +570,12 @@ define("django", "The cache, session and task backends.", f"-e . pip celery {gro
     "failover": Check(
         "Kills the leader under a loaded site.", "python -m tests.contrib.django.failover", release=Form("", 0.5),
     ),
-    "lowest": Check(
-        "Tests the task backend on its oldest Django.", parallel_pytest, release=Form(TASKS, 0.9), needs="django==6.0",
-    ),
-}, python=NEWEST_PYTHON)
+})
 define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups('quick')}", {
     "example": Check(
         "Kills processes under the Dask example.", "pytest", release=Form("tests/examples/dask_check.py", 0.3),
     ),
     "campaign": Check("Runs a simulator campaign on Dask.", "pytest", release=Form("tests/sim/dask_check.py", 0.7)),
-    "lowest": Check(
-        "Does the same on the oldest Dask.", "pytest", release=Form("tests/sim/dask_check.py", 0.6), needs=LOWEST_DASK,
-    ),
 })
 define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')}", {
     "backups": Check(
@@ -616,31 +630,31 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "wheel": Check(
         "Builds the wheel that the other checks install.",
         build_compiled,
-        release=Form("dist", COMPILER_MINUTES, OLDEST_AND_NEWEST),
+        release=Form("dist", COMPILER_MINUTES),
         lane="background",
-        outputs="dist/*-{abi}-*.whl",
+        outputs="dist/*-cp3*.whl",
     ),
     "traces": Check(
         "Checks that the wheel and the source give the same simulated runs.",
         compiled(equal_traces),
-        release=Form("2", 0.2, OLDEST_AND_NEWEST),
+        release=Form("2", 0.2),
         nightly=Form(lambda number: " ".join(str(3 * number + each) for each in range(3)), 1.2),
         lane="background",
     ),
     "pytest": Check(
         "Runs the black-box tests on the wheel.",
         compiled(parallel_pytest),
-        release=Form(f"{QUICK} {BLACK_BOX}", 0.8, OLDEST_AND_NEWEST),
-        nightly=Form(shares(BLACK_BOX, 12), 2.5, PYTHONS),
+        release=Form(f"{QUICK} {BLACK_BOX}", 0.8),
+        nightly=Form(shares(BLACK_BOX, 12), 2.5),
         default=BLACK_BOX,
     ),
     "cluster": Check(
         "Kills and recovers a cluster that runs the wheel.",
         compiled(PYTEST),
-        release=Form(CLUSTER, 0.3, OLDEST_AND_NEWEST),
+        release=Form(CLUSTER, 0.3),
     ),
     "arguments": Check(
-        "Passes unusual arguments to each method.", compiled(PYTEST), release=Form(ARGUMENTS, 0.3, OLDEST_AND_NEWEST),
+        "Passes unusual arguments to each method.", compiled(PYTEST), release=Form(ARGUMENTS, 0.3),
     ),
     "read-cost": Check(
         "Checks that an operation reads no more records in a large store.",
@@ -651,12 +665,12 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "search": Check(
         "Runs the exhaustive search on the wheel.",
         compiled(f"{SIM} exhaust"),
-        release=Form("slow-disks snapshots transfer reads", 0.2, PYTHONS[:1]),
+        release=Form("slow-disks snapshots transfer reads", 0.2),
     ),
     "soak": Check(
         "Runs real processes under load and random faults.",
         compiled("python -m tests.system.soak"),
-        release=Form("--minutes 1", 1.5, PYTHONS[:1]),
+        release=Form("--minutes 1", 1.5),
         nightly=Form(lambda number: f"--seed {number} --minutes 4", 5),
         default="",
     ),
@@ -666,63 +680,6 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
         nightly=Form(lambda number: f"--seed {number} --minutes 60", 65, is_on_request=True),
     ),
 })
-define("python", "The newest Python, or another one with --force-python.", f"-e . {groups('tests', 'queues')}", {
-    "pytest": Check(
-        "Runs the tests that depend on the version; the nightly rounds run the others too.",
-        parallel_pytest,
-        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1, PYTHONS[-3:]),
-        nightly=Form(shares("-m 'not long'", 16), 3, PYTHONS),
-        default="-m 'not long'",
-    ),
-    "forks": Check(
-        "Forks processes that have an open node.",
-        PYTEST,
-        release=Form("-m 'slow and not long' tests/api/bridge/test_processes.py", 0.4),
-    ),
-    "timeouts": Check(
-        "Tests the timeouts and branches of workflows on each Python.",
-        PYTEST,
-        release=Form("-m slow tests/tasks/test_suspensions.py", 0.3, PYTHONS[1:]),
-    ),
-    "coverage": Check(
-        "Lists the lines that the quick tests do not run, and counts the branches of each package.",
-        coverage,
-        nightly=Form(QUICK, 6),
-        default=QUICK,
-    ),
-    "simulated-lines": Check(
-        "Counts the lines of each package that run under a seeded simulator.",
-        "python -m tools.sim_coverage lines",
-        nightly=Form("", 10),
-    ),
-    "cost": Check(
-        "Counts the bytecodes of requests, a task, a contended lock and a simulated test.",
-        "python -m tests.system.cost",
-        gate=Form("", 0.5),
-    ),
-    "mutants": Check(
-        "Draws random mutants, and prints those that the gate misses.", "python -m tools.mutation", needs=MUTATION,
-    ),
-    "mutation-tool": Check(
-        "Tests that tool.", "pytest", nightly=Form("tests/repository/mutation_check.py", 1.5), needs=MUTATION,
-    ),
-    "project": Check(
-        "Tests and type-checks a sample project that uses huton's fixtures.",
-        sample_project,
-        release=Form("", 1.7),
-        nightly=Form("", 2, PYTHONS),
-        needs=".[testing] pytest-asyncio pytest-trio mypy pyright[nodejs]",
-    ),
-}, python=NEWEST_PYTHON)
-define("lowest", "The lowest supported dependencies, on the Python of Debian 12.", "uv", {
-    "pytest": Check(
-        "Runs the tests that depend on the versions.",
-        lowest_versions,
-        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.5),
-        nightly=Form(shares(f"-m 'slow or long' {VERSION_SENSITIVE}", 8), 1.5),
-        default=VERSION_SENSITIVE,
-    ),
-}, python="python3.11.2")
 define("newest", "The newest versions of the dependencies.", f"-e . uv {groups('tests', 'hosts')} {SCRIPT_LIBRARIES}", {
     "dependencies": Check(
         "Repeats the checks that depend on other packages, without the lock.",

@@ -218,7 +218,7 @@ class _EtcdServer(_ExternalServer):
         try:
             connection.request(method, path, "{}" if method == "POST" else None)
             document = json.loads(connection.getresponse().read())
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             return {}
         else:
             return document if isinstance(document, dict) else {}

@@ -169,7 +169,7 @@ class Worker:
         """
         try:
             return float(self._connection.recv())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise BenchError("a benchmark process failed; its traceback is above") from None
 
 

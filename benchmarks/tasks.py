@@ -73,7 +73,7 @@ class _Process:
         try:
             self.pipe.send((figure, count))
             return float(self.pipe.recv())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise BenchError(f"the process of {self.name} has failed") from None
 
 

@@ -48,7 +48,7 @@ class Seats:
 class Driver:
     """One member. It passes events to its replica, and executes the effects."""
 
-    def __init__(self, name: NodeId, cluster: "Cluster") -> None:
+    def __init__(self, name: NodeId, cluster: Cluster) -> None:
         self.name, self.cluster = name, cluster
         members = Configuration(tuple(Member(each, f"{each}:7420") for each in NAMES))
         self.disk = MemoryStorage(Identity(name, incarnation=bytes(16)), ClusterInfo(bytes(16), members))

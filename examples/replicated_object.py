@@ -35,7 +35,7 @@ M = TypeVar("M", bound=Machine)
 @asynccontextmanager
 async def replicate(
     node: huton.Node, name: str, create: Callable[[], M], *, snapshot_every: int = 1000
-) -> AsyncIterator["Replicated[M]"]:
+) -> AsyncIterator[Replicated[M]]:
     """Keep an object from ``create()`` current for the duration of the block. *name* is that of its bucket."""
     replicated = Replicated(node, name, create)
     async with replicated.bucket.watch() as batches, trio.open_nursery() as nursery:

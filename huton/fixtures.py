@@ -94,7 +94,7 @@ def pytest_collection_finish() -> None:
 
 # An old-style wrapper, because every version of pytest must be able to load this plugin.
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None], None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None]]:
     __tracebackhide__ = True
     running_items.append(item)
     try:
@@ -109,7 +109,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None], None
 
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
-def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, None]:
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object]:
     with _use_tasks(getattr(pyfuncitem, "funcargs", {}).get("huton_tasks")):
         yield
 
@@ -117,7 +117,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, N
 @pytest.hookimpl(hookwrapper=True, trylast=True)
 def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest
-) -> Generator[None, object, None]:
+) -> Generator[None, object]:
     """Set up and tear down the fixtures that depend on ``huton_tasks`` inside its simulation."""
     names = _task_fixtures.get(request.node, {"huton_tasks"})
     if names.isdisjoint(fixturedef.argnames):

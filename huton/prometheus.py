@@ -56,7 +56,7 @@ class Collector:
         for given in data_dirs:
             try:
                 path = clean_path(os.fsdecode(given))
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise ConfigError(f"data_dirs: expected a path, got {describe_value(given)}") from None
             self._paths[os.fsencode(path).decode(errors="backslashreplace")] = path.absolute()
         self._down: set[str] = set()

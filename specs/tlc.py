@@ -172,7 +172,7 @@ def _parse_tla_value(text: str) -> Any:
     text = text.replace("<<", "[").replace(">>", "]").replace("TRUE", "True").replace("FALSE", "False")
     try:
         return ast.literal_eval(text.strip())
-    except (SyntaxError, TypeError, ValueError):
+    except SyntaxError, TypeError, ValueError:
         # Python cannot evaluate model values, which are unquoted names, or sets of records.
         return " ".join(text.split())
 

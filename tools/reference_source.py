@@ -146,12 +146,12 @@ def parameters(module: str, function: Function) -> list[str]:
 
     args = function.args
     positional = [*args.posonlyargs, *args.args]
-    parts = list(map(part, positional, [None] * (len(positional) - len(args.defaults)) + args.defaults))
+    parts = list(map(part, positional, [None] * (len(positional) - len(args.defaults)) + args.defaults, strict=False))
     if args.posonlyargs:
         parts.insert(len(args.posonlyargs), "/")
     if args.vararg or args.kwonlyargs:
         parts.append(part(args.vararg, stars="*") if args.vararg else "*")
-    parts += map(part, args.kwonlyargs, args.kw_defaults)
+    parts += map(part, args.kwonlyargs, args.kw_defaults, strict=False)
     if args.kwarg:
         parts.append(part(args.kwarg, stars="**"))
     if positional and positional[0].arg in ("self", "cls"):

@@ -5,7 +5,7 @@
     python -m tools.sim_coverage branches --events 1000000 --missing raft
 
 Its runs are seeds of the default mix (``huton/sim/mix.py``), without saved runs. Branches that lead only to a failed
-assertion are not counted. On Python 3.14 and later, coverage.py uses ``sys.monitoring``, and measuring costs almost
+assertion are not counted. coverage.py uses ``sys.monitoring``, and measuring costs almost
 nothing. On earlier versions it slows the simulator several times.
 
 To see what a changed workload adds to a measurement, without repeating it:

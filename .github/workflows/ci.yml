@@ -21,7 +21,6 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.15"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
@@ -31,7 +30,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: pip install nox
       - if: runner.os != 'Windows'
         run: nox
@@ -42,7 +41,7 @@ jobs:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     container: # .ci/install needs Debian and root.
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init
     timeout-minutes: 330
     steps:
@@ -74,7 +73,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install nox
       - run: nox -s build -- distributions
       - run: nox -s build -- installs
@@ -96,7 +95,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: pip install cibuildwheel
       - run: cibuildwheel --output-dir dist
       - uses: actions/upload-artifact@v5

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, Generic, Literal, get_args, get_origin
+from typing import Any, Final, Generic, Literal, TypeVar, get_args, get_origin
 from uuid import UUID  # noqa: TID251  # only the class, which draws no random numbers
 
 import attrs
@@ -25,11 +25,6 @@ from huton._util.tuples import ESCAPE, pack, unpack
 from huton.core.kv.entry import CollectionEntry, KeyValue
 from huton.core.kv.limits import VALUE_BYTES_CAP, check_value, describe_value, to_builtin
 from huton.errors import InvalidRequest
-
-if sys.version_info >= (3, 13):
-    from typing import TypeVar
-else:
-    from typing_extensions import TypeVar
 
 V = TypeVar("V")
 

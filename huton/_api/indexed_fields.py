@@ -7,11 +7,10 @@ from datetime import date, datetime  # noqa: TID251  # reads no clock
 from decimal import Decimal
 from enum import EnumMeta
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, Required, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NotRequired, ReadOnly, Required, Union, get_args, get_origin
 from uuid import UUID  # noqa: TID251  # creates no random id
 
 import msgspec
-from typing_extensions import ReadOnly
 
 from huton._api.typed_codec import inspect_type, read_aliases
 from huton._api.values.classes import field_types, is_url, layout_of

@@ -517,7 +517,7 @@ def as_leadership_term(lock: Lock) -> Lock:
     return lock
 
 
-async def leadership_terms(make_lock: Callable[[], L]) -> AsyncGenerator[L, None]:
+async def leadership_terms(make_lock: Callable[[], L]) -> AsyncGenerator[L]:
     """Repeatedly create a lock with *make_lock*, acquire it, yield it and release it."""
     while True:
         lock = make_lock()

@@ -231,7 +231,7 @@ class Node:
         """Complete a linearizable read, so that later local reads have all writes from before this call."""
         await self._backend.query(TransactionQuery())
 
-    def backup(self, *, local: bool = False) -> AsyncGenerator[bytes, None]:
+    def backup(self, *, local: bool = False) -> AsyncGenerator[bytes]:
         """Yield a consistent backup of all data in blocks of bytes, to be written to a file.
 
         The backup is as current as a linearizable read. It is streamed, so only one block is in memory at a time. To
@@ -275,7 +275,7 @@ class Node:
             timeout=check_timeout(timeout),
         )
 
-    def lead(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "") -> AsyncGenerator[Lock, None]:
+    def lead(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "") -> AsyncGenerator[Lock]:
         """Take part in the leader election *name*, and yield the election's lock each time this caller wins it.
 
         Iterate with ``async for term in node.lead("scheduler")``, and do the leader's work inside ``async with term``.

@@ -243,7 +243,7 @@ class TypedCodec:
         """Decode *data*, even if a time that had to be in the future has passed since the write."""
         try:
             return self.decode_valid(data)
-        except (ValueError, msgspec.ValidationError):
+        except ValueError, msgspec.ValidationError:
             with suppress(Exception), waiving():
                 return self.decode_valid(data)
             raise

@@ -36,7 +36,7 @@ class CommitMarkFile:
         try:
             record = self._path.read_bytes()[: PAYLOAD_OFFSET + COMMIT_MARK.size]
             payload = decode_record(salt, COMMIT_MARK_KEY, record, "commit mark")
-        except (OSError, CorruptRecord):
+        except OSError, CorruptRecord:
             return NO_COMMIT_MARK
         return COMMIT_MARK.unpack(payload) if len(payload) == COMMIT_MARK.size else NO_COMMIT_MARK
 

@@ -263,7 +263,7 @@ class LmdbLog:
             raise LookupError(f"entry {first} is not in the log")
         return tuple(entries)
 
-    def _records_from(self, first: Index) -> Generator[EncodedEntry, None, None]:
+    def _records_from(self, first: Index) -> Generator[EncodedEntry]:
         """Yield a consistent view of the records from entry *first* onward, even during concurrent writes."""
         # Read the journal (the write-ahead file) before the LMDB transaction begins. If the transaction sees a
         # different journal sequence number, the journal was reset in between, and LMDB already contains these entries

@@ -58,7 +58,7 @@ def read_summary(directory: Path, salt: int) -> LogSummary | None:
             tuple([SizeMark(Index(at), size) for at, size in sizes]),
             tuple([(Index(at), decode_configuration(data)) for at, data in configurations]),
         )
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return None
 
 

@@ -50,7 +50,7 @@ class DirectoryIdentity:
             try:
                 if os.stat(self._file)[1:3] == remembered[1:3]:  # noqa: PTH116  # inode and device; on the write path
                     return None
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 pass
             except OSError:
                 return None  # For example, this process has dropped its privileges.

@@ -46,7 +46,7 @@ def read_dispute(state: Path) -> tuple[NodeId, ...] | None:
         return msgspec.json.decode((state / DISPUTED_MARKER).read_bytes(), type=tuple[NodeId, ...])
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return ()
 
 

@@ -154,7 +154,7 @@ class LmdbState:
         """LMDB keeps the new pages in memory. Before the commit, a failure to allocate them leaves the file intact."""
         try:
             yield
-        except (MemoryError, lmdb.MemoryError):
+        except MemoryError, lmdb.MemoryError:
             cause = "the address space (ulimit -v) has no room for the new pages"
             raise NoSpace(f"{self.environment.path}: {cause}; nothing was written") from None
 

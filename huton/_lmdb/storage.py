@@ -224,7 +224,7 @@ class LmdbStorage:
         environment = self._state.environment
         try:
             state_free, state_used = environment.free_space(), environment.used_bytes
-        except (OSError, lmdb.Error):
+        except OSError, lmdb.Error:
             if environment is self._state.environment:
                 raise
             return self.free_space()  # Another thread has replaced and deleted that state meanwhile.

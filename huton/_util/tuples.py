@@ -70,7 +70,7 @@ def unpack(data: bytes) -> tuple[Part, ...] | None:
             part, position = _unpack_part(data, position)
             parts.append(part)
         return tuple(parts)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
 
 

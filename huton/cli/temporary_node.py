@@ -138,7 +138,7 @@ def _must_return(path: Path, loan: int) -> bool:
     """Return whether a program wants the directory, or the directory is no longer at *path*."""
     try:
         return is_wanted(path) or not is_loan_current(path, loan)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return True
 
 

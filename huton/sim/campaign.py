@@ -170,10 +170,7 @@ def run_schedules(schedules: Sequence[Schedule], *, jobs: int) -> Iterator[RunRe
 
 @contextmanager
 def create_pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
-    """Provide a pool of *jobs* worker processes, which end if the block raises or the current process dies.
-
-    Use ``submit``. ``map`` cancels futures, and on Python 3.11 those break a pool whose workers were terminated.
-    """
+    """Provide a pool of *jobs* worker processes, which end if the block raises or the current process dies."""
     others = active_children()
     # Spawn rather than fork, so that a worker inherits no state and behaves like a run on another machine.
     with (

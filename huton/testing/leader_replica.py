@@ -145,7 +145,7 @@ class LeaderReplica:
         while True:
             try:
                 return ClientSession(decode_session_id(await self._write(OPEN_CLIENT_SESSION)), now, remote=True)
-            except (Overtaken, SessionExpired):
+            except Overtaken, SessionExpired:
                 await trio.sleep(RETRY_DELAY_S)
 
     async def _write(self, proposal: WriteSource) -> bytes:
@@ -165,9 +165,9 @@ class LeaderReplica:
                 send(leader, task)
                 try:
                     reply = await task.wait()
-                except (Overtaken, SessionExpired):
+                except Overtaken, SessionExpired:
                     raise  # A retry with the same sequence number would get the same error.
-                except (NoLeader, Overloaded, StorageFull, OutcomeUnknown):
+                except NoLeader, Overloaded, StorageFull, OutcomeUnknown:
                     pass
                 else:
                     self._note_latest()

@@ -22,7 +22,6 @@ import huton
 from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Settings
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -47,7 +46,7 @@ def listening_ports(pid: int | str) -> set[int]:
 def unpack(release: str, path: Path) -> dict[str, Any]:
     """Extract the directories that *release* wrote, and return their expected contents."""
     with tarfile.open(RELEASED / release / "data.tgz") as archive:
-        extract(archive, path)
+        archive.extractall(path)
     return json.loads((RELEASED / release / "expected.json").read_bytes())
 
 

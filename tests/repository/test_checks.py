@@ -104,12 +104,8 @@ def test_the_gate_runs_each_frequent_profile_of_the_mix():
     assert {rotation for rotation, _ in MIX[: int(seeds)]} >= {each for each in ROTATIONS if each.runs >= 3}
 
 
-def test_a_release_tests_the_compiled_wheel_on_the_oldest_and_the_newest_python():
-    names = {job.name for job in level_jobs("release")}
-
-    assert {
-        f"release-compiled-{label}-{python}" for label in ("wheel", "pytest") for python in ("3.11", "3.15")
-    } <= names
+def test_a_release_tests_the_compiled_wheel():
+    assert {"release-compiled-wheel", "release-compiled-pytest"} <= {job.name for job in level_jobs("release")}
 
 
 def test_the_rounds_of_a_search_cover_all_mutants_and_new_seeds():

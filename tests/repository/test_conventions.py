@@ -557,7 +557,7 @@ def mypyc_pitfalls(tree: ast.AST) -> Iterator[str]:
         if isinstance(node, ast.GeneratorExp) and id(node) not in taken:
             yield f"{position(node)}: {ast.unparse(node)}"
         elif isinstance(node, ast.Attribute) and node.attr == "throw":
-            # A compiled coroutine passes the exception on in a form that is deprecated since Python 3.12.
+            # A compiled coroutine passes the exception on in a deprecated form.
             yield f"{position(node)}: {ast.unparse(node)}"
         elif isinstance(node, ast.AnnAssign) and re.match(
             r"attrs?\.(field|ib)\(", ast.unparse(node.value or node.target)

@@ -20,7 +20,7 @@ def forked_child(work: Callable[[], object], fork: Callable[[], int] = os.fork) 
     """Fork a child that calls *work* and stays alive until the end of the block. Fail if *work* raises."""
     (done, done_writer), (end, end_writer) = os.pipe(), os.pipe()
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12+ warns about forking with threads.
+        warnings.simplefilter("ignore", DeprecationWarning)  # Python warns about forking with threads.
         pid = fork()
     if pid == 0:
         result = b"1"

@@ -43,7 +43,7 @@ class MemoryStore:
             raise OSError(errno.EINVAL, "the storage replied 403")
         self.objects[name] = read(size, 0)
 
-    async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes, None]:
+    async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes]:
         yield self.objects[name]
 
     async def read(self, name: str, size: int) -> bytes:

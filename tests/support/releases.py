@@ -9,7 +9,6 @@ import tarfile
 from pathlib import Path
 
 import huton.sync
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
@@ -31,7 +30,7 @@ def extract_release(directory: Path, *paths: str) -> None:
     archive = subprocess.run(["git", "archive", LAST_RELEASE, *paths], cwd=checkout, capture_output=True)
     assert not archive.returncode, f"the last release needs a clone with the full history: {archive.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        extract(files, directory)
+        files.extractall(directory)
 
 
 def python_for(directory: Path) -> tuple[str, ...]:

@@ -48,7 +48,7 @@ def run_s3_server(directory: Path) -> Iterator[str]:
         assert server.poll() is None, log.read_text()
         try:
             open_bucket(endpoint, "ready").put("ready", b"yes")  # The first write creates the bucket.
-        except (BaseError, OSError):
+        except BaseError, OSError:
             return False
         return True
 

@@ -307,10 +307,8 @@ class Program:
             self.faults += [f"overtook the heartbeat {name}"] * (name in self.running)
 
         fail, tasks = partial(context.step, f"{name} fail", int, "x"), []
-        try:
+        with suppress(StepFailed):
             await self.collect(context, name, [fail, partial(context.step, name, beat)], tasks)
-        except* StepFailed:
-            pass
         if tasks:
             await context.step(f"{name} beside", int)
         for each in tasks:

@@ -732,7 +732,6 @@ def test_a_block_takes_back_its_own_cancellation_and_no_other(tasks, is_cancelle
 
 
 async def survive_a_group(context, name):
-    """Before Python 3.13, this leaves a cancellation in ``Task.cancelling``."""
     try:
         async with asyncio.TaskGroup() as group:
             group.create_task(context.step(name, int, "x"))
@@ -791,7 +790,7 @@ def test_a_block_expires_although_a_task_group_of_its_cleanup_fails(tasks, undo,
         with suppress(TimeoutError), context.timeout("outer", 3):
             try:
                 await limited()
-            except (TimeoutError, ExceptionGroup):
+            except TimeoutError, ExceptionGroup:
                 if outer == "in handler":
                     await context.event("nor this")
         return asyncio.current_task().cancelling()

@@ -323,7 +323,7 @@ def test_a_compensation_follows_a_running_step_wherever_it_is(tasks, place):
                     if place == "after error in group":
                         raise LookupError
                     group.create_task(context.step("car", int, "x"))
-            except* (StepFailed, LookupError):
+            except* StepFailed, LookupError:
                 pass
 
         await (asyncio.create_task(attempt()) if place == "caller" else attempt())

@@ -63,7 +63,7 @@ def test_the_outermost_declaration_of_a_result_decides(tasks):
     declared, _ = functions(calls := [])
 
     class Service:
-        def __call__(self) -> "Login":
+        def __call__(self) -> Login:
             return declared()[0]
 
     @functools.wraps(declared, assigned=["__name__"])

@@ -38,7 +38,7 @@ class Trip:
         await resolved(context.step("flight", self.booked.add, "flight"))
         try:
             await self.try_hotel(context)
-        except (StepFailed, TaskFailed, EventTimeout, TimeoutError, LookupError):
+        except StepFailed, TaskFailed, EventTimeout, TimeoutError, LookupError:
             if self.ending != "later":
                 await self.react(context)
                 if self.ending == "raise":

@@ -199,7 +199,7 @@ def test_a_codec_accepts_what_msgspec_does_and_returns_it_the_same(pair, codec):
     module, holder = getattr(msgspec, codec), msgspec.defstruct("Holder", [("it", kind)])
     try:
         old = module.decode(module.encode(holder(value)), type=holder)
-    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+    except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
         return
     coder = make_coder(codec, holder)
     data = coder.encode(holder(value))
@@ -218,7 +218,7 @@ def test_a_value_that_has_no_place_for_a_patch_is_read_back_equal_or_refused(pai
     try:
         old = module.decode(module.encode(value), type=kind)
         module.encode(old, order="deterministic")
-    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+    except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
         return
     assume("nan" not in repr(value))
     coder = make_coder(codec, kind)

@@ -217,7 +217,7 @@ def test_proc_has_each_running_program() -> None:
         old, own = (Path(f"/proc/{pid}") for pid in pids)
         assert (old.exists(), own.exists()) == (False, True)
         assert "status" in [each.name for each in own.iterdir()]
-        assert list(own.glob("fd/*")) or sys.version_info[:2] == (3, 13)  # Its glob keeps the real os.scandir.
+        assert list(own.glob("fd/*"))
         assert (own / "cwd").resolve() == Path.cwd()
         assert os.access(path=bytes(own), mode=os.R_OK)
         assert os.stat in os.supports_follow_symlinks

@@ -1,4 +1,4 @@
-"""An annotation that cannot be evaluated affects nothing else, also where Python 3.14 defers it without being asked."""
+"""An annotation that cannot be evaluated affects nothing else, also where Python defers it without being asked."""
 
 import ast
 import sys
@@ -47,7 +47,7 @@ class Row(TypedDict):
     guest: Missing
 """
 
-HEADERS = {"future": "from __future__ import annotations", **({"deferred": ""} if sys.version_info >= (3, 14) else {})}
+HEADERS = {"future": "from __future__ import annotations", "deferred": ""}
 
 
 @pytest.fixture(params=HEADERS.values(), ids=HEADERS)

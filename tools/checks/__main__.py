@@ -32,13 +32,12 @@ def level_jobs(level: str) -> list[Job]:
     """Return the jobs that *level* adds. The compiler starts first, because other checks wait for its wheel."""
     return [
         replace(
-            _job(f"{level}-{session}-{label}", session, label, form, python, f"--{level}", label),
+            _job(f"{level}-{session}-{label}", session, label, form, f"--{level}", label),
             follows_fixes=level == "gate" or session == "compiled",
         )
         for session, checks in sorted(SESSIONS.items(), key=lambda item: item[0] != "compiled")
         for label, check in checks.items()
         if (form := getattr(check, level))
-        for python in form.pythons or [None]
     ]
 
 
@@ -59,18 +58,15 @@ def all_checks() -> list[str]:
 
 
 def _round(session: str, label: str, form: Form, number: int) -> Job:
-    python = form.pythons[number % len(form.pythons)] if form.pythons else None
-    job = _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))
+    job = _job(f"{session}-{label}", session, label, form, label, *shlex.split(form.arguments_for(number)))
     return replace(job, setup_minutes=COMPILER_MINUTES if session == "compiled" else 0, choices=form.choices)
 
 
-def _job(name: str, session: str, label: str, form: Form, python: str | None, *arguments: str) -> Job:
+def _job(name: str, session: str, label: str, form: Form, *arguments: str) -> Job:
     check = SESSIONS[session][label]
-    option, suffix = (["--force-python", python], f"-{python}") if python else ([], "")
-    command = [str(Path(sys.executable).with_name("nox")), "-s", session, *option, "--", *arguments]
-    outputs = check.outputs.format(abi=f"cp{python}".replace(".", ""))
+    command = [str(Path(sys.executable).with_name("nox")), "-s", session, "--", *arguments]
     variables = lock() if check.is_locked else {}
-    return Job(name + suffix, command, form.minutes, session + suffix, check.lane, outputs, variables)
+    return Job(name, command, form.minutes, session, check.lane, check.outputs, variables)
 
 
 def main() -> int:

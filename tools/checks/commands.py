@@ -128,13 +128,6 @@ def sample_project(session: nox.Session, *arguments: str) -> None:
         session.run("pyright")
 
 
-def lowest_versions(session: nox.Session, *arguments: str) -> None:
-    packages = ("--editable", ".", "--group", "tests")
-    session.run_install("uv", "pip", "install", "--quiet", "--resolution", "lowest-direct", *packages)
-    session.run("python", "-m", "huton.sim", "run", "--seed", "1", "--time", "1s")
-    parallel_pytest(session, *arguments)
-
-
 def newest_versions(session: nox.Session, *arguments: str) -> None:
     parallel_pytest(session, *arguments)
     session.run("pytest", "tests/system/hosts/hosts_check.py", "--numprocesses=3", "--dist=loadgroup")

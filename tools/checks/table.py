@@ -22,14 +22,12 @@ class Form(NamedTuple):
     Attributes:
         arguments: for a nightly search, these may be a function of the round's number.
         minutes: the budget on 2 cores, including installation. The summary of a run shows the measured time.
-        pythons: the versions to run on, instead of the session's. A nightly search uses the next one in each round.
         choices: the names that a nightly search takes in turn. Its totals count each of them once.
         is_on_request: whether a nightly search runs only if ``--only`` has its exact name.
     """
 
     arguments: str | Callable[[int], str]
     minutes: float
-    pythons: tuple[str, ...] = ()
     choices: Sequence[str] = ()
     is_on_request: bool = False
 
@@ -74,7 +72,7 @@ SESSIONS: dict[str, dict[str, Check]] = {}
 ABOUT: dict[str, str] = {}
 
 
-def define(name: str, about: str, needs: str, checks: dict[str, Check], python: str | None = None) -> None:
+def define(name: str, about: str, needs: str, checks: dict[str, Check]) -> None:
     """Define a session that installs *needs*, and runs the *checks* that its arguments select."""
 
     def run_session(session: nox.Session) -> None:
@@ -93,7 +91,7 @@ def define(name: str, about: str, needs: str, checks: dict[str, Check], python: 
 
     run_session.__doc__ = about
     SESSIONS[name], ABOUT[name] = checks, about
-    nox.session(run_session, name=name, python=python, allow_parallel=name in nox.options.sessions)
+    nox.session(run_session, name=name, allow_parallel=name in nox.options.sessions)
 
 
 def select(checks: dict[str, Check], arguments: list[str]) -> dict[str, list[str]]:

@@ -42,8 +42,6 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="(default: %(default)s)")
     parser.add_argument("--tests", nargs="+", default=[], metavar="PATH", help="use only these tests of the gate")
     options = parser.parse_args()
-    if sys.version_info < (3, 12):
-        parser.error("this needs Python 3.12 or later")
     if options.count < 1 or options.jobs < 1:
         parser.error("--count and --jobs must be at least 1")
     commit = git("rev-parse", "HEAD")

@@ -116,7 +116,7 @@ def _processes(temporary: str, others: set[int]) -> list[psutil.Process]:
         try:
             process = psutil.Process(pid)
             environment = process.environ()
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             others.add(pid)
             continue
         if environment.get("TMPDIR") == temporary:

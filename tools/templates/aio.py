@@ -35,7 +35,6 @@ from huton._api.bridge.asyncio import (
     iterate,
     join,
     leadership_terms,
-    undo_group_cancellation,
     wait_started,
 )
 from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
@@ -168,13 +167,13 @@ class Node(SameRepr):
         loop = pin_to_process(self._loop)
         return View(loop.run_sync(self._inner.view_local), loop)
 
-    def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+    def backup(self, *, local: bool) -> AsyncGenerator[bytes]:
         return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
 
     def lock(self, **forwarded: Any) -> Lock:
         return Lock(self._inner.lock(**forwarded), self._loop)
 
-    def lead(self, name: str | bytes, *, ttl: Seconds, label: str) -> AsyncGenerator[Lock, None]:
+    def lead(self, name: str | bytes, *, ttl: Seconds, label: str) -> AsyncGenerator[Lock]:
         return leadership_terms(
             lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
         )
@@ -212,12 +211,11 @@ class Node(SameRepr):
         retry_policy = self._inner.tries()
         try:
             while True:
-                inner, cancelling = retry_policy.new_attempt(holding, finishing), current_task().cancelling()
+                inner = retry_policy.new_attempt(holding, finishing)
                 try:
                     async with Transaction(inner, TransactionLoop(inner, self._loop)) as transaction:
                         return await call_async(inner._buffer, function, transaction, *args)
                 except Conflict as conflict:
-                    undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
         finally:
             retry_policy.finish(self._loop.call_soon)

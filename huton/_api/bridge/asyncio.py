@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
@@ -23,7 +22,6 @@ from huton._api.transactions import Transaction
 from huton._runtime.backend.interface import NodeBackend, await_query_at
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
-from huton._util.exception_groups import leaves
 from huton._util.system.isolated_loop import IsolatedLoop
 from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
@@ -37,7 +35,6 @@ __all__ = [
     "iterate",
     "join",
     "leadership_terms",
-    "undo_group_cancellation",
     "wait_started",
 ]
 
@@ -115,7 +112,7 @@ def current_task() -> asyncio.Task[Any]:  # Any: the task's result type
     return task
 
 
-async def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
+async def iterate(loop: Loop, items: AsyncGenerator[T]) -> AsyncGenerator[T]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -149,32 +146,6 @@ def await_on_asyncio(transaction: Transaction, loop: TransactionLoop) -> None:
     transaction._awaited = AwaitedTransaction(
         buffer, lambda: locks[asyncio.get_running_loop()], checkpoint, query_at, loop.run_sync
     )
-
-
-def undo_group_cancellation(error: BaseException | None, cancelling: int) -> bool:
-    """Call this before huton hides *error* from a task whose ``cancelling()`` was *cancelling* at first.
-
-    Before Python 3.13, a ``TaskGroup`` whose child fails mishandles two cancellations. It may not undo its own, so that
-    a later ``asyncio.timeout`` raises ``CancelledError``. And its error replaces a cancellation from outside.
-
-    Return False if *error* may have replaced one. An earlier group's own cancellation looks the same.
-    """
-    if sys.version_info < (3, 13) and isinstance(error, ExceptionGroup):
-        task = current_task()
-        if task.cancelling() > cancelling and _has_cancelled_waiting_parent(error):
-            task.uncancel()
-        return task.cancelling() <= cancelling
-    return True
-
-
-def _has_cancelled_waiting_parent(group: ExceptionGroup[Exception]) -> bool:
-    """Return whether a child failed by itself while its parent waited at the end of the ``TaskGroup`` block."""
-    ending = group.__context__  # The error that ended the parent's block, if any.
-    if isinstance(ending, ExceptionGroup) and ending in group.exceptions:
-        return _has_cancelled_waiting_parent(ending)  # Nested groups.
-    if isinstance(ending, asyncio.CancelledError) or ending in group.exceptions:
-        return False
-    return not all(isinstance(each.__context__, asyncio.CancelledError) for each in leaves(group))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:
@@ -240,7 +211,7 @@ class TaskBlock(LockBlock):
         except BaseException:
             self.abort()
             raise
-        return self.resolve_exit(error, cancelled=cancelled) and undo_group_cancellation(error, self._cancelling)
+        return self.resolve_exit(error, cancelled=cancelled)
 
     def abort(self) -> None:
         self.unregister()

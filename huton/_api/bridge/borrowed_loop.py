@@ -77,7 +77,7 @@ class _BorrowedLoop(TrioLoop):
         try:
             self.guard.check_usable()
             self._backend.start_soon(call.run)
-        except (Closed, RuntimeError):  # The node's nursery has closed.
+        except Closed, RuntimeError:  # The node's nursery has closed.
             call.finish()
 
 

@@ -8,18 +8,13 @@ import sys
 from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from huton._api.bridge.late_modules import SYNC_MODULES
 from huton._lmdb.mapped.closed import ClosedState, load_closed_state
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.declined import DECLINED, Declined
 from huton._util.system.imports import import_late, import_soon
-
-if sys.version_info >= (3, 13):
-    from typing import TypeVar
-else:
-    from typing_extensions import TypeVar
 
 if TYPE_CHECKING:
     from huton._api.bridge.forks import Attachment, NodeLoop
@@ -40,16 +35,13 @@ PLAIN_NAME_BYTES_MAX: Final = 64
 
 PLAIN_KEY_BYTES_MAX: Final = 8192
 
-STARTS_THREADS_AT_EXIT: Final = not (3, 12) <= sys.version_info < (3, 12, 3)
-"""Whether a node can still start if a program's first write is in an ``atexit`` handler."""
-
 
 def find_closed_state(path: object, settings: Collection[str]) -> ClosedState | None:
     """Return the state of the directory *path*, if ``open`` can return without a node.
 
     Any setting might give the node something to do, such as a restore, a backup or serving a port.
     """
-    if settings or simulated_process.get() is not None or not STARTS_THREADS_AT_EXIT:
+    if settings or simulated_process.get() is not None:
         return None
     text = os.fspath(path) if isinstance(path, os.PathLike) else path
     return load_closed_state(text) if type(text) is str and text and text.isprintable() else None

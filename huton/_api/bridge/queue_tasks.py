@@ -185,9 +185,9 @@ class _ExitWatch(asyncio.Future[None]):
     def cancel(self, msg: object = None) -> bool:
         if isinstance(error := sys.exception(), SystemExit):
             for frame, _ in walk_tb(error.__traceback__):
-                # The handle that ran the subtask has its context. Python 3.11 has no public accessor.
+                # The handle that ran the subtask has its context.
                 if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
-                    lease = getattr(handle, "_context", {}).get(current_lease)
+                    lease = handle.get_context().get(current_lease)
                     if lease is not None and lease.ledger is self._ledger:
                         self._node_loop.call_soon(partial(lease.end, ending_after(lease, error)))
         return super().cancel(msg)

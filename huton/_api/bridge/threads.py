@@ -57,7 +57,7 @@ def call(
     return run_in_task(loop, partial(function, *args, **kwargs), timeout, timeout)
 
 
-def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def iterate(loop: Loop, items: AsyncGenerator[T]) -> Generator[T]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -126,7 +126,7 @@ def exit_lock_block(lock: Lock, error: BaseException | None) -> bool:
     return isinstance(block, ThreadBlock) and block.exit_block(error)
 
 
-def leadership_terms(make_lock: Callable[[], L]) -> Generator[L, None, None]:
+def leadership_terms(make_lock: Callable[[], L]) -> Generator[L]:
     """Repeatedly create a lock with *make_lock*, acquire it, yield it and release it."""
     while True:
         lock = make_lock()

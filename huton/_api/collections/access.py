@@ -125,7 +125,7 @@ class AsyncAccess:
         """Return the element that *pop* would take."""
         try:
             found = list(await self._checked_backend().query(self.target.query(pop.peek), min_revision))
-        except (NoLeader, WrongType):
+        except NoLeader, WrongType:
             if min_revision is None:
                 raise
             return []  # The local copy is missing or may be stale, so the pop decides.

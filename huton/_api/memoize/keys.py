@@ -107,7 +107,7 @@ class CallKeys:
             Uncacheable: an argument holds something outside its fields that has no stable key.
         """
         if self._is_plain_call(args, kwargs):
-            encoded = b"".join(map(add, self._encoded_names, map(encode, args)))
+            encoded = b"".join(map(add, self._encoded_names, map(encode, args), strict=False))
             return _variant(self.prefix + sha256(encoded).hexdigest().encode(), identity)
         parts = self._encode_call(args, kwargs)
         key, details = self._basic_key(parts), [identity]

@@ -242,7 +242,7 @@ class Computation:
             return await self._claim(started, follows_failure=failed is not None)
         except (StorageFull, CommandFailed) as error:
             await self._skip(error)
-        except (LockLost, Overloaded, ReadOnly):
+        except LockLost, Overloaded, ReadOnly:
             pass  # The caller computes a result only for itself.
         return None
 

@@ -147,7 +147,7 @@ class PeriodicJob:
                     delay_ns = SLEEP_NS_MAX if slot is None else min(slot - clock.utc(), SLEEP_NS_MAX)
                     if self._is_paused:
                         delay_ns = RETRY_NS
-                except (Closed, trio.ClosedResourceError):
+                except Closed, trio.ClosedResourceError:
                     return
                 except Exception as error:
                     if type(error) is not last_error:

@@ -91,7 +91,7 @@ def _parse_timezone(timezone: object) -> tzinfo:
     if isinstance(timezone, str):
         try:
             return ZoneInfo(timezone)
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             pass
     raise InvalidRequest(
         f"timezone is {describe_value(timezone)}: expected a tzinfo, or a name such as 'Europe/Berlin'"

@@ -283,7 +283,7 @@ class _Merger:
             return ABSENT
         if not is_set and len(value) == len(new) == len(expected.text) and not _has_moved(expected.text, stored.text):
             old = items_of(expected) or [Part(text, ABSENT) for text in expected.text]
-            items = list(map(self.merge, value, old, new))
+            items = list(map(self.merge, value, old, new, strict=False))
         else:
             items = _find_by_text(value, new)
         if isinstance(value, deque):
@@ -370,7 +370,7 @@ def fields_of(layout: Layout, part: Part) -> dict[str, Part]:
 def items_of(part: Part) -> list[Part] | None:
     """Return the items of a list, or None unless its text and its base have the same length."""
     if isinstance(part.text, list) and isinstance(part.base, list | tuple | deque) and len(part.text) == len(part.base):
-        return list(map(Part, part.text, part.base))
+        return list(map(Part, part.text, part.base, strict=False))
     return None
 
 
@@ -402,7 +402,7 @@ def _without_noise(first: Any, second: Any, stored: Any) -> Any:
     if type(first) is type(second) is type(stored) is dict:
         return {key: _without_noise(item, second.get(key), stored.get(key)) for key, item in first.items()}
     if type(first) is type(second) is type(stored) is list and len(first) == len(second) == len(stored):
-        return list(map(_without_noise, first, second, stored))
+        return list(map(_without_noise, first, second, stored, strict=False))
     return first if first == second else stored
 
 

@@ -127,9 +127,9 @@ def _normalize(value: Any, dumped: Any) -> object:
     if isinstance(dumped, dict):
         is_dict = isinstance(value, dict) and len(value) == len(dumped)
         parts = value.values() if is_dict else [getattr(value, name, None) for name in dumped]
-        return dict(zip(dumped, map(_normalize, parts, dumped.values()), strict=True))
+        return dict(zip(dumped, map(_normalize, parts, dumped.values(), strict=False), strict=True))
     if isinstance(dumped, list) and isinstance(value, (list, tuple, deque, set, frozenset)):
-        items = list(map(_normalize, value, dumped)) if len(value) == len(dumped) else dumped
+        items = list(map(_normalize, value, dumped, strict=False)) if len(value) == len(dumped) else dumped
         return sorted(items, key=json.dumps) if isinstance(value, (set, frozenset)) else items
     if hasattr(value, "get_secret_value") and dumped == SECRET_MASK:
         raise TypeError(f"pydantic masks a {type(value).__name__}, which would lose it: give its field a serializer")

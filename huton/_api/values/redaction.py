@@ -274,7 +274,7 @@ def _redact(value: Any, is_in_pydantic: bool) -> Any:
     for container in (list, tuple, set, frozenset):
         if isinstance(value, container) and not _SCALARS.issuperset(map(type, value)):
             items = [_redact(item, is_in_pydantic) for item in value]
-            return value if all(map(operator.is_, items, value)) else container(items)
+            return value if all(map(operator.is_, items, value, strict=False)) else container(items)
     return value
 
 
@@ -544,7 +544,7 @@ def _accepts_none(kind: type, name: str) -> bool:
     """Return whether msgspec reads None for a field. In pydantic, it can be the default of any field."""
     try:
         msgspec.convert(None, field_types(kind).get(name, Any))
-    except (msgspec.ValidationError, TypeError):
+    except msgspec.ValidationError, TypeError:
         return False
     return True
 

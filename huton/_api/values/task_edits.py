@@ -83,7 +83,7 @@ def _follow_dict(value: Any, stored: Part) -> Any:
         return value
     try:
         keys = dict(zip(to_json(dict.fromkeys(value)), value, strict=True))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return value
     if not (keys.keys() <= entries.keys() or entries.keys() <= keys.keys()):  # The keys may have been converted.
         return value
@@ -104,7 +104,7 @@ def _follow_items(value: Any, stored: Part) -> Any:
     if type(value) not in (list, tuple) or (parts := items_of(stored)) is None:
         return value
     if (items := moved_items(value, parts)) is None:
-        items = list(map(_follow, value, parts))
+        items = list(map(_follow, value, parts, strict=False))
         if all(new is old for new, old in zip(items, value, strict=True)):
             return value
     return type(value)(items)

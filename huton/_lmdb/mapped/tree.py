@@ -50,13 +50,11 @@ class MappedTree:
         self._checksum_seed = checksum_seed
         try:
             file = PageFile("state", lambda size, offset: data[offset : offset + size], transaction)
-        except (CorruptRecord, LookupError):
+        except CorruptRecord, LookupError:
             raise Unreadable from None
         self._tree = CheckedTree(file, checksum_seed)
         self._unpack_head, self._head_bytes = file.header.unpack_from, file.header.size
         self._page_bytes, self._base, self._key_padding = file.page_bytes, file.base, file.key_padding
-        # Before Python 3.11.5, ``mmap.find`` reads the byte after its range. No key ends a page: its record follows it.
-        self._search_bytes = self._page_bytes - 1
         self._next_id = file.next_id_position()
         self._previous_id = data[self._next_id]
         if PAGE_NUMBER.unpack(self._previous_id)[0] > transaction:
@@ -79,7 +77,7 @@ class MappedTree:
             record = None if page == NO_PAGE else self._search_leaf(page, stored_key)
             if record is None:
                 self._tree.check_absent(stored_key)
-        except (CorruptRecord, struct_error, IndexError, OverflowError):
+        except CorruptRecord, struct_error, IndexError, OverflowError:
             raise Unreadable from None
         if self._data[self._next_id] != self._previous_id:
             raise Unreadable
@@ -101,7 +99,7 @@ class MappedTree:
     def _next_batch(self, batches: Iterator[list[Item]]) -> list[Item] | None:
         try:
             items = next(batches, None)
-        except (CorruptRecord, struct_error, IndexError, OverflowError):
+        except CorruptRecord, struct_error, IndexError, OverflowError:
             raise Unreadable from None
         if self._data[self._next_id] != self._previous_id or (items is not None and has_long_key(items)):
             raise Unreadable
@@ -114,7 +112,7 @@ class MappedTree:
         by the key, which is several times faster than a binary search in Python.
         """
         data, start = self._data, page * self._page_bytes
-        offsets_start, origin, stop = start + self._head_bytes, start + self._base, start + self._search_bytes
+        offsets_start, origin, stop = start + self._head_bytes, start + self._base, start + self._page_bytes
         offsets_stop = origin + self._unpack_head(data, start)[2]
         if offsets_stop > stop:
             raise Unreadable

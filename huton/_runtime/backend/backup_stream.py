@@ -21,7 +21,7 @@ PAUSE_NS_MAX: Final = 100_000_000
 @trio.lowlevel.enable_ki_protection
 async def stream_backup(
     node: LocalNodeProtocol, *, local: bool, on_start: Callable[[], None] = lambda: None
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the blocks of a backup that includes every write committed before this call.
 
     Blocks are produced on demand, so only one block is in memory at a time. While the backup runs, the disk has to

@@ -68,7 +68,7 @@ async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...]
                 reply = await _Attempt(node, call).run(deadline)
             except Overtaken:
                 continue
-            except (NoLeader, Overloaded):
+            except NoLeader, Overloaded:
                 if trio.current_time() >= deadline:  # noqa: TID251
                     raise
                 await trio.sleep(RETRY_NS / 1e9)
@@ -128,7 +128,7 @@ async def _wait_for_turn(waiter: PopWaiter, deadline: float) -> bool:
             while True:
                 try:
                     return await waiter.wait_for_turn()
-                except (NoLeader, Overloaded):
+                except NoLeader, Overloaded:
                     await trio.sleep(RETRY_NS / 1e9)
         waiter.expire()
     return await waiter.wait_for_turn()

@@ -147,7 +147,7 @@ class InProcessBackend(ReplicaBackend, ABC):
     def new_snapshot(self) -> _LocalSnapshot:
         return _LocalSnapshot(self._node, self)
 
-    def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+    def backup(self, *, local: bool) -> AsyncGenerator[bytes]:
         return stream_backup(self._node, local=local, on_start=self.on_backup)
 
     async def wait_ready(self) -> None:
@@ -161,7 +161,7 @@ class InProcessBackend(ReplicaBackend, ABC):
                     await driver.confirm_read()
                 except Fenced:
                     raise
-                except (NoLeader, Overloaded):
+                except NoLeader, Overloaded:
                     await trio.sleep(node.config.heartbeat_interval)
                 else:
                     if not driver.replica.autopilot.delays_readiness:

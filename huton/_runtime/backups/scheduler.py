@@ -311,7 +311,7 @@ class BackupScheduler:
         while True:
             try:
                 result = await submit(self._backend, command, ChangeResult)
-            except (NotUpgraded, trio.ClosedResourceError):
+            except NotUpgraded, trio.ClosedResourceError:
                 raise
             except RequestError as error:
                 log.debug("retrying %s: %s", type(command).__name__, error)

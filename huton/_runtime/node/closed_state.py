@@ -84,6 +84,6 @@ def _write(node: LocalNode, name: str, summary: Summary, changes: Mapping[bytes,
         with os.fdopen(files.open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
             inherit_access(path, shared=True)
             file.writelines(contents)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         with suppress(OSError):
             path.unlink()

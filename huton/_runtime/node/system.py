@@ -283,7 +283,7 @@ class _TcpNetwork:
     async def resolve(self, host: str) -> list[str]:
         try:
             found = await trio.socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return []
         hosts = [str(entry[4][0]) for entry in found]
         return sorted({each for each in hosts if "%" not in each})  # Other machines cannot use an IPv6 zone.

@@ -56,9 +56,7 @@ class WriteInbox:
         self._token: Final = trio.lowlevel.current_trio_token()
         # A signal handler may interrupt and reenter ``SimpleQueue.put``.
         self._queue: Final[SimpleQueue[ThreadWrite]] = SimpleQueue()
-        # A write releases this lock. A timed ``SimpleQueue.get`` is no alternative: in Python 3.11.7 and 3.12.1, for
-        # example, it waits forever if the thread is preempted or interrupted as the timeout ends.
-        self._arrival: Final = Lock()
+        self._arrival: Final = Lock()  # A write releases it.
         self._batch: Final[list[ThreadWrite]] = []
         self._is_awake = False
         self._pause = self._pause_left = 0

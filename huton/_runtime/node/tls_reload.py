@@ -165,7 +165,7 @@ class CertificateReloader:
         """Return when the certificate in the files expires, if that is known, and whether it names this node."""
         try:
             fields = read_certificate(self._cert, self._key)
-        except (ConfigError, OSError):
+        except ConfigError, OSError:
             fields = {}
         names = [name.lower() for kind, name in fields.get("subjectAltName", ()) if kind == "DNS"]
         return fields.get("notAfter"), self._name.lower() in names

@@ -255,7 +255,7 @@ class RpcClient(ABC):
         self._flush()
         try:
             return await waiter.wait()
-        except (trio.Cancelled, KeyboardInterrupt):
+        except trio.Cancelled, KeyboardInterrupt:
             self.calls.abort(id)
             raise
 
@@ -347,7 +347,7 @@ class SharedNodeClient(RpcClient):
                     else:
                         handshake.receive(message)
                 self.check_welcome(handshake.welcome)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 # A standby process is taking over, or a new one is about to start.
                 await trio.aclose_forcefully(stream)
                 await trio.sleep(RECONNECT_DELAY_S)

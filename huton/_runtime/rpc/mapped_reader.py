@@ -168,7 +168,7 @@ class MappedReader:
                 return read(state, first, second)
             except _Superseded:
                 continue
-            except (Unreadable, NeedsNode, OSError, RequestError):
+            except Unreadable, NeedsNode, OSError, RequestError:
                 break  # The node reports errors itself, such as a wrong type.
         return DECLINED
 
@@ -184,7 +184,7 @@ class MappedReader:
             return self.try_get(bucket, key, 0)
         try:
             return get_value(state, bucket, key)
-        except (Unreadable, OSError, WrongType):
+        except Unreadable, OSError, WrongType:
             return DECLINED
 
     def prefetch(self) -> None:

@@ -140,7 +140,7 @@ class Declaration(msgspec.Struct):
         """Return None for a missing or damaged record, which a worker then replaces."""
         try:
             return None if data is None else msgspec.json.decode(data, type=cls)
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             return None
 
     def places_like(self, limiter: Limiter | None) -> bool:

@@ -284,7 +284,7 @@ def _to_json(fields: dict[str, Any]) -> bytes:
         data = msgspec.json.encode(fields)
         if data.isascii() and msgspec.json.decode(data) == fields:
             return data
-    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+    except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
         pass
     return _to_json_slowly(fields).encode()
 

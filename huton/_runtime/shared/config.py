@@ -247,7 +247,7 @@ def continue_settings(config: Config, running: Deployment) -> Config | None:
             changes["given"] = sorted(set(config.given) - changed | running.given & changed)
         config = attrs.evolve(config, request_timeout=float(running.inherited["request_timeout"]), **changes)
         result = describe_deployment(config, running.installation)
-    except (KeyError, ValueError, OSError, ConfigError):
+    except KeyError, ValueError, OSError, ConfigError:
         return None
     if config.autopilot and "bind" in changed:
         return None  # A deployment does not show whether the node has chosen its address itself.

@@ -79,5 +79,5 @@ class MessageReader:
                 self._buffer += data
             line, self._buffer = self._buffer.split(b"\n", 1)
             return msgspec.json.decode(line, type=kind)
-        except (trio.BrokenResourceError, msgspec.DecodeError, UnicodeDecodeError):
+        except trio.BrokenResourceError, msgspec.DecodeError, UnicodeDecodeError:
             return None

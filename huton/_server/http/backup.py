@@ -21,7 +21,7 @@ async def get_backup(context: ServerContext, request: Request) -> Response:
     return Response(200, ((b"Content-Type", b"application/octet-stream"),), pieces)
 
 
-async def _prefetch_first_block(blocks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _prefetch_first_block(blocks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Yield ``b""`` once the first item of *blocks* has been fetched, then yield all items, including the first.
 
     The empty item lets the caller detect an early failure before it sends the response headers.

@@ -97,7 +97,7 @@ async def browse(context: ServerContext, request: Request) -> Response:
     return Response(200, EVENT_STREAM_HEADERS, _stream_pages(context, place))
 
 
-async def _stream_pages(context: ServerContext, place: _Place) -> AsyncGenerator[bytes, None]:
+async def _stream_pages(context: ServerContext, place: _Place) -> AsyncGenerator[bytes]:
     backend = context.backend
     try:
         watchers = backend.watchers

@@ -68,7 +68,7 @@ def describe_indexes(context: ServerContext, request: Request) -> list[dict[str,
             }
             for bucket, index in islice(known, PAGE_BUCKETS)
         ]
-    except (RequestError, StorageError):  # The rest of the status says why the state is unavailable.
+    except RequestError, StorageError:  # The rest of the status says why the state is unavailable.
         return []
 
 

@@ -87,9 +87,7 @@ def retry_later_response(reason: str) -> Response:
     return Response(200, headers, b": %b\n%b" % (" ".join(reason.split()).encode(errors="replace"), RETRY_FIELD))
 
 
-async def _stream_events(
-    cursor: WatchCursor, context: ServerContext, *, send_retry: bool
-) -> AsyncGenerator[bytes, None]:
+async def _stream_events(cursor: WatchCursor, context: ServerContext, *, send_retry: bool) -> AsyncGenerator[bytes]:
     """Open the watch *cursor*, and yield its changes as server-sent events.
 
     The first item is not an event but the cluster id. It tells the caller that the watch has opened. Each event is

@@ -74,6 +74,6 @@ async def _add_all(session: RedisSession, commands: list[Command]) -> Sequence[R
         return None
     # These commands use neither the time nor the seed.
     fields = repeat(session.bucket), map(tuple, commands), repeat(0), repeat(0), repeat(session.backend.value_bytes_max)
-    results = await submit_all(session.backend, list(map(encode_command_unchecked, map(Call, *fields))))
+    results = await submit_all(session.backend, list(map(encode_command_unchecked, map(Call, *fields, strict=False))))
     error_reply = session.server.error_reply
     return [decode_call_reply(result) if type(result) is bytes else error_reply(result) for result in results]

@@ -27,7 +27,7 @@ from huton._server.redis.commands import (  # noqa: F401  # registers
     keys,
     pops,
     pubsub,
-    sentinel,
+    sentinel,  # noqa: A004  # Redis Sentinel
     slowlog,
     streams,
     strings,

@@ -171,7 +171,7 @@ class Deliveries:
         while True:
             try:
                 await self._backend.submit(RetriedCommand(encode_command(command)))
-            except (NoLeader, Overloaded, StorageFull):
+            except NoLeader, Overloaded, StorageFull:
                 await self._sleep(RETRY_NS)
             else:
                 return

@@ -199,7 +199,7 @@ def load_timeout(directory: Path) -> float:
     """Return the silence that counts as a hang for a process that has not replaced another one as its standby."""
     try:
         return max(HANG_TIMEOUT_S, float((directory / TIMEOUT_FILE).read_bytes()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return HANG_TIMEOUT_S
 
 

@@ -1,14 +1,14 @@
-"""Read the signatures and annotations of the application's functions and classes, on every version of Python.
+"""Read the signatures and annotations of the application's functions and classes.
 
-An annotation may name a class that is defined later, or only for type checkers. Since Python 3.14 it needs no quotes
-for that, and ``inspect.signature`` raises ``NameError``. Each annotation is evaluated alone, so that such a name does
-not affect the others.
+An annotation may name a class that is defined later, or only for type checkers. ``inspect.signature`` then raises
+``NameError``. Each annotation is evaluated alone, so that such a name does not affect the others.
 """
 
 from __future__ import annotations
 
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -81,14 +81,10 @@ def _annotations_of(owner: Any) -> dict[str, Any]:
 
 
 def _read(read: Callable[..., T], keyword: str) -> T:
-    """Call *read*, which takes the format of annotations as the argument *keyword* since Python 3.14."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        with suppress(Exception):  # For example, a class is generic only for type checkers.
-            return read(**{keyword: Format.FORWARDREF})
-        return read(**{keyword: Format.STRING})
-    return read()
+    """Call *read*, which takes the format of annotations as the argument *keyword*."""
+    with suppress(Exception):  # For example, a class is generic only for type checkers.
+        return read(**{keyword: Format.FORWARDREF})
+    return read(**{keyword: Format.STRING})
 
 
 def _unwrap(function: Any) -> Any:

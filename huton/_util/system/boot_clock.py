@@ -14,7 +14,6 @@ __all__ = ["boot_clock_ns", "process_time", "read_boot_id", "steady_clock_s", "t
 
 # A partial is faster than a function, and each write reads the clock ten times.
 if sys.platform == "win32":
-    # Before Python 3.13, ``time.monotonic`` advances in steps of 16 ms.
     boot_clock_ns: Final[Callable[[], int]] = partial(time.perf_counter_ns)
 else:
     boot_clock_ns: Final[Callable[[], int]] = partial(

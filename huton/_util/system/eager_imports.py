@@ -5,12 +5,13 @@ Importing a module declares its commands, types and handlers, so huton needs eac
 
 import sys
 
-if sys.version_info >= (3, 15):
-    _earlier_filter = sys.get_lazy_imports_filter()
+_earlier_filter = sys.get_lazy_imports_filter()
 
-    def _may_be_lazy(importer: str, name: str, fromlist: tuple[str, ...] | None) -> bool:
-        if importer.partition(".")[0] == "huton":
-            return False
-        return _earlier_filter is None or _earlier_filter(importer, name, fromlist)
 
-    sys.set_lazy_imports_filter(_may_be_lazy)
+def _may_be_lazy(importer: str | None, name: str, fromlist: tuple[str, ...] | None) -> bool:
+    if importer and importer.partition(".")[0] == "huton":
+        return False
+    return _earlier_filter is None or _earlier_filter(importer, name, fromlist)
+
+
+sys.set_lazy_imports_filter(_may_be_lazy)

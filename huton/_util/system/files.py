@@ -195,7 +195,7 @@ def _creation_time_ns(path: Path) -> int:
         import ctypes  # optional in CPython, and slow to import
 
         statx = ctypes.CDLL(None).statx
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return 0
     result = ctypes.create_string_buffer(STATX.size)
     if statx(AT_FDCWD, os.fsencode(path), 0, STATX_BTIME, result):

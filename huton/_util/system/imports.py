@@ -143,7 +143,7 @@ def _loaded_file_sizes() -> dict[str, int | None]:
 def _file_size(path: str) -> int | None:
     try:
         return os.stat(path).st_size  # noqa: PTH116  # importing pathlib is slow
-    except (FileNotFoundError, NotADirectoryError):  # The module may come from an archive.
+    except FileNotFoundError, NotADirectoryError:  # The module may come from an archive.
         return None
 
 

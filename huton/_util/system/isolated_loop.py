@@ -18,7 +18,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from itertools import count
 from queue import SimpleQueue
-from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar, cast
+from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -71,7 +71,6 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         self._future_numbers: Final = count()
         self._watchers: Final[dict[int, object]] = {}  # By id, the callbacks that have got a future without a number.
         self._watches_unnumbered = False  # Whether one of those is running.
-        self._subject: object = None  # The first argument of the running callback, such as a task that has ended.
         self._ready: Final[deque[tuple[asyncio.Handle, Context, Callable[..., object], tuple[Any, ...]]]] = deque()
         self._to_loop: Final[SimpleQueue[Future[Any] | None]] = SimpleQueue()
         self._to_host: Final[SimpleQueue[Callable[[], Awaitable[Any]] | BaseException | None]] = SimpleQueue()
@@ -186,15 +185,15 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
             if not self._ready or must_halt():
                 return
             handle, context, callback, args = self._ready.popleft()
-            self._watches_unnumbered, self._subject = id(callback) in self._watchers, args[0] if args else None
+            self._watches_unnumbered = id(callback) in self._watchers
             try:
                 if not handle.cancelled():
                     context.run(callback, *args)
-            except (self.interruption, SystemExit, KeyboardInterrupt):  # A task keeps the last two as its outcome.
+            except self.interruption, SystemExit, KeyboardInterrupt:  # A task keeps the last two as its outcome.
                 pass
             except (Exception, asyncio.CancelledError) as error:
                 self.call_exception_handler({"message": "a callback has failed", "exception": error})
-            self._watches_unnumbered, self._subject = False, None
+            self._watches_unnumbered = False
         self.on_misuse("polling")
 
     def _close_generator(self, generator: Any) -> None:
@@ -226,8 +225,6 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         self._tasks[task := _Task(next(self._task_numbers), _Guarded(self, coro), loop=self, **options)] = None
         task.add_done_callback(self._tasks.pop)
         task.cancelled_at = self.cancelled_at
-        if isinstance(parent := asyncio.current_task(self), _Task):
-            task.cleans_up = parent.cleans_up | ({hash(parent): parent.cancelling()} if parent.cancelling() else {})
         return task
 
     def get_debug(self) -> bool:
@@ -276,43 +273,17 @@ class _Future(_Numbered, asyncio.Future[Any]):
         super().set_result(result)
 
 
-class _Request(NamedTuple):
-    """A cancellation of a task by a callback.
-
-    Attributes:
-        error: the one that has delivered it.
-        depth: if the end of a descendant has caused it, the task's ``cancelling`` when it started that descendant.
-    """
-
-    error: BaseException | None = None
-    depth: int = 0
-
-
 class _Task(_Numbered, asyncio.Task[Any]):
-    """A task of the loop.
-
-    Attributes:
-        requests: by its place in ``cancelling``, each cancellation by a callback.
-        cleans_up: by the number of each ancestor that was cancelled when it started this line, its ``cancelling``.
-    """
+    """A task of the loop."""
 
     cancelled_at = 0
     _was_asked = False
-
-    def __init__(self, number: int, *args: Any, **options: Any) -> None:
-        self.requests: dict[int, _Request] = {}
-        self.cleans_up: dict[int, int] = {}
-        super().__init__(number, *args, **options)
 
     def cancel(self, msg: Any = None) -> bool:
         loop = cast("IsolatedLoop", super().get_loop())
         if isinstance(sys.exception(), Exception):  # As in a task group whose own block has failed.
             loop.errors += 1
         self.cancelled_at = loop.cancellations = loop.cancellations + 1
-        self.requests = {number: each for number, each in self.requests.items() if number < self.cancelling()}
-        if asyncio.current_task(loop) is None:
-            depth = loop._subject.cleans_up.get(hash(self), 0) if isinstance(loop._subject, _Task) else 0
-            self.requests[self.cancelling()] = _Request(depth=depth)
         return super().cancel(msg)
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
@@ -328,38 +299,6 @@ class _Task(_Numbered, asyncio.Task[Any]):
             if getattr(self.get_coro(), "__qualname__", "") not in loop.unordered:
                 loop.refuse("as_completed")
         super().add_done_callback(callback, context=copy_context() if context is None else context)
-
-
-def count_cancellations(task: asyncio.Task[Any], error: BaseException, earlier: int) -> int:
-    """Return how many cancellations of *task* are under way while it handles *error*, apart from the *earlier* ones.
-
-    Before Python 3.13, ``cancelling`` keeps counting the one with which a failed task group has woken its task. The
-    group has dropped the error of that one, so it is not among those that *error* has replaced.
-    """
-    dropped, numbers = _dropped_requests(task, error), range(earlier, task.cancelling())
-    first = next((each for each in numbers if each not in dropped), earlier)
-    # A later one still counts unless it comes from the cleanup: a group that is ending also drops those of others.
-    return sum(each not in dropped or dropped[each].depth <= earlier for each in numbers if each >= first)
-
-
-def uncancel(task: asyncio.Task[Any], earlier: int) -> None:
-    """Take back a cancellation of *task* after the *earlier* ones, and those left by the task groups of its cleanup."""
-    if isinstance(task, _Task):
-        dropped, numbers = _dropped_requests(task, sys.exception()), range(task.cancelling())
-        kept = [each for each in numbers if each < earlier or each not in dropped or dropped[each].depth <= earlier]
-        task.requests = {new: task.requests[old] for new, old in enumerate(kept) if old in task.requests}
-        for _ in range(len(numbers) - len(kept)):
-            task.uncancel()
-    task.uncancel()
-
-
-def _dropped_requests(task: asyncio.Task[Any], error: BaseException | None) -> dict[int, _Request]:
-    """Return the ``requests`` of *task* that were delivered, but neither by *error* nor by one that it has replaced."""
-    handled = [None, error]
-    while (last := handled[-1]) is not None and last.__context__ not in handled:
-        handled.append(last.__context__)
-    requests = task.requests if isinstance(task, _Task) else {}
-    return {number: each for number, each in requests.items() if each.error not in handled}
 
 
 async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
@@ -404,8 +343,6 @@ class _Guarded:
     def throw(self, error: Any, /, *_: Any) -> Any:
         interruption = self._loop.interruption  # It also replaces the errors of the tasks that this one awaits.
         is_interrupted = self._loop.ending is interruption and not isinstance(error, GeneratorExit)
-        if isinstance(task := asyncio.current_task(self._loop), _Task):
-            task.requests = {number: it._replace(error=it.error or error) for number, it in task.requests.items()}
         return self._step(self._coroutine.throw, interruption() if is_interrupted else error)
 
     def close(self) -> None:

@@ -191,7 +191,7 @@ class _Backlog:
             yield POLL_S
 
     def _deliver(self, goal: int | None = None) -> None:
-        _is_deferring.set(False)  # Since Python 3.14, a thread can inherit its context.
+        _is_deferring.set(False)  # A thread can inherit its context.
         while True:
             with self._lock:
                 if not self._records or self._delivered == goal:

@@ -74,7 +74,7 @@ def set_mode(path: Path | str, mode: int, directory: int | None = None) -> None:
     """Change the mode of *path*, unless it is a symbolic link. *path* is relative to *directory*, if one is given."""
     try:
         os.chmod(path, mode, dir_fd=directory, follow_symlinks=False)
-    except (NotImplementedError, ValueError):  # *path* is a symbolic link, or glibc is older than 2.32.
+    except NotImplementedError, ValueError:  # *path* is a symbolic link, or glibc is older than 2.32.
         if not stat.S_ISLNK(os.lstat(path, dir_fd=directory).st_mode):
             os.chmod(path, mode, dir_fd=directory)
 

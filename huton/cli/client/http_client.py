@@ -610,7 +610,7 @@ class NodeClient:
         while True:
             try:
                 return self._request_once(method, target, body)
-            except (NoLeader, Overloaded):
+            except NoLeader, Overloaded:
                 if time.monotonic() + RETRY_DELAY_S > deadline:
                     raise
             time.sleep(RETRY_DELAY_S)
@@ -663,7 +663,7 @@ class NodeClient:
         try:
             problem = json.loads(response.body)
             code, message = str(problem["error"]), escape_controls(str(problem["message"]))
-        except (ValueError, TypeError, LookupError):
+        except ValueError, TypeError, LookupError:
             raise self._protocol_error(f"status {response.status}") from None
         if code == "not-found":
             return response

@@ -451,7 +451,7 @@ def import_(
                 for row in read_rows(table, columns, dialect, report):
                     writer.add(*row)
                     progress.advance(1)
-        except (BadRow, OSError):
+        except BadRow, OSError:
             writer.flush()
             raise
         writer.flush()
@@ -459,7 +459,7 @@ def import_(
         exit_with_error(EXIT_USAGE, f"{name}, line {error.line}: {error}; {writer.format_progress()}")
     except OSError as error:
         exit_with_error(EXIT_USAGE, f"cannot read {name}: {error.strerror or error}; {writer.format_progress()}")
-    except (HutonError, KeyboardInterrupt):
+    except HutonError, KeyboardInterrupt:
         click.echo(writer.format_progress(), err=True)
         raise
     print_result(as_json, writer.format_progress(), **writer.to_json())

@@ -184,7 +184,7 @@ def _check_stream_entry(line: int, id: bytes, fields: bytes) -> None:
         raise BadRow(line, f"the member is {quote_bytes(id[:50])}: expected the id of a stream's entry, such as 1815-0")
     try:
         is_array = isinstance(msgspec.json.decode(fields), list)
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         is_array = False
     if not is_array:
         raise BadRow(line, 'expected the value of a stream\'s entry to be JSON such as [{"name": "a", "value": "b"}]')

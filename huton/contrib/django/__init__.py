@@ -18,7 +18,6 @@ and they raise ``ImproperlyConfigured``, as each use of such a backend does.
 - ``huton.E003``: two caches share a bucket, but have different size limits.
 - ``huton.E004``: two backends share a directory, but have different settings for its node.
 - ``huton.E005``: a task backend shares its bucket with another backend.
-- ``huton.E006``: Django is too old for the task backend.
 - ``huton.W001``: the path is relative.
 - ``huton.W002``: ``MAX_ENTRIES`` or ``CULL_FREQUENCY`` is set, and has no effect.
 - ``huton.W003``: this user cannot write to the directory.
@@ -37,11 +36,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from huton.contrib.django.cache import HutonCache, aget_node, get_node
     from huton.contrib.django.startup import start_nodes
+    from huton.contrib.django.task_backend.backend import HutonTaskBackend
 
-    # Not in ``__all__``, because it cannot be imported with Django 5.2.
-    from huton.contrib.django.task_backend.backend import HutonTaskBackend as HutonTaskBackend
-
-__all__ = ["HutonCache", "aget_node", "get_node", "start_nodes"]
+__all__ = ["HutonCache", "HutonTaskBackend", "aget_node", "get_node", "start_nodes"]
 
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
 

@@ -312,7 +312,7 @@ class HutonCache(BaseCache):
                 return bucket.increment(name, delta, only_if="present")
             except huton.CompareFailed:
                 raise _not_found(key) from None
-            except (huton.NotAnInteger, huton.WrongType):
+            except huton.NotAnInteger, huton.WrongType:
                 pass
         with huton.outside_transaction():
             return node.transact(_add_to_value, bucket.name, name, key, delta)

@@ -111,7 +111,7 @@ def _check_against_others(
 def _check_sessions(name: str, options: CacheOptions) -> Iterator[checks.CheckMessage]:
     try:
         store = import_module(settings.SESSION_ENGINE).SessionStore
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return  # The session middleware reports this error.
     if issubclass(store, SessionStore) and not store.cache_key_prefix.startswith(SESSION_PREFIX):
         problem = (

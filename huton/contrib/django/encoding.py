@@ -71,7 +71,7 @@ def to_ttl(timeout: float | timedelta | None) -> float | None:
             raise ValueError
     except OverflowError:
         return None if timeout > 0 else 0  # type: ignore[operator]  # an integer that is too large for a float
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(f"timeout: expected seconds, a timedelta or None, got {timeout!r}") from None
     return None if seconds > TTL_S_MAX else 0 if seconds <= 0 else seconds
 

@@ -156,6 +156,6 @@ def read_entries(file: BinaryIO) -> list[Entry]:
     """
     try:
         parts = msgspec.msgpack.decode(zlib.decompress(file.read()), type=list[_Entries])
-    except (zlib.error, msgspec.DecodeError):
+    except zlib.error, msgspec.DecodeError:
         raise CorruptRecord("its entries are truncated or damaged") from None
     return [Entry(*fields) for part in parts for fields in part]

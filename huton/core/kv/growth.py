@@ -179,7 +179,7 @@ def _count_plain_words(calls: Sequence[bytes]) -> int:
     """Return the total number of words in the encoded *calls* if all store only their arguments, and otherwise 0."""
     try:
         words = list(map(_words, map(_decode_call, calls)))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return 0
     return sum(map(len, words)) if _PLAIN_CALLS.issuperset(map(bytes.upper, map(_first, words))) else 0
 
@@ -271,7 +271,7 @@ class KeyValueTrial:
             result: bytes | None = self._machine.apply(context, command, scratch)
         except MemoryError:
             return False
-        except (OSError, StorageError):
+        except OSError, StorageError:
             raise
         except Exception:
             result = None

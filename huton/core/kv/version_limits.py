@@ -51,7 +51,7 @@ def _check(value: object, kind: Any) -> str | None:
     elif isinstance(kind, inspect.VarTupleType):
         reasons = [_check(item, kind.item_type) for item in value]
     elif isinstance(kind, inspect.TupleType):
-        reasons = list(map(_check, value, kind.item_types))
+        reasons = list(map(_check, value, kind.item_types, strict=False))
     else:
         return None
     return next(filter(None, reasons), None)

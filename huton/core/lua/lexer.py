@@ -19,7 +19,6 @@ _KEYWORDS: Final = frozenset(
     b"while".split()
 )
 
-# No group is possessive, because Python before 3.11.5 matches such groups differently.
 _TOKEN: Final = re.compile(
     rb"""(?P<space>(?:\s+|--(?!\[=*\[)[^\r\n]*)+)
     |(?P<name>[A-Za-z_]\w*)

@@ -32,7 +32,7 @@ _DEPTH_STEP: Final = 500
 """The runtime reserves stack in steps, so that only a deep recursion needs more than Python's default limit."""
 
 _SPARE_FRAMES: Final = 150
-"""Frames beyond the counted depth: for the host's functions, and for C calls, which Python 3.11 counts too."""
+"""Frames beyond the counted depth, for the host's functions."""
 
 
 def reserve_stack(frames: int) -> None:

@@ -35,7 +35,7 @@ from huton.core.wire.relay import ReachablePeers, decode_relay
 from huton.errors import FrameError, NotCertified, RemoteError, WrongCluster
 
 _MESSAGE: Final = FrameKind.MESSAGE
-"""A cached enum member. Before Python 3.12, looking one up is as slow as a function call."""
+"""A cached enum member, for a hot path."""
 
 UNAUTHENTICATED_MAX: Final = 2_048
 """The maximum number of connections that have not identified themselves yet. See ``huton.core.peers.eviction``."""

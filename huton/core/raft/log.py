@@ -46,7 +46,7 @@ class LogSizes:
 
     @property
     def marks(self) -> tuple[SizeMark, ...]:
-        return tuple(map(SizeMark, self._indexes, self._bytes))
+        return tuple(map(SizeMark, self._indexes, self._bytes, strict=False))
 
     @property
     def size(self) -> int:

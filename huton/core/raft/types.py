@@ -83,7 +83,7 @@ class Role(enum.Enum):
 
 CANDIDATE: Final = Role.CANDIDATE
 LEADER: Final = Role.LEADER
-"""Aliases for hot paths: before Python 3.12, looking up an enum member costs as much as a function call."""
+"""Aliases for hot paths."""
 
 
 class EntryKind(enum.IntEnum):

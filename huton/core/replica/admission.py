@@ -215,7 +215,7 @@ class Admission:
             return []
         try:
             space = self._free_space()
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return [command]  # Writing the entry reports the error.
         # What the other members report includes their reserve, is rounded, and may be a little out of date.
         others = self._quorum_room(space.state_used) - space.reserve - 2 * REPORTED_BYTES
@@ -282,7 +282,7 @@ class Admission:
     def _measure(self) -> FreeSpace | None:
         try:
             return None if self._growth is None else self._free_space()
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return None
 
     def has_memory_for(self, data: bytes) -> bool:
@@ -356,7 +356,7 @@ class Admission:
         """Return an upper bound on the effects of *commands* if that fits, and otherwise -1."""
         try:
             space = self._free_space()
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return 0  # Writing the entry reports the error.
         unsaved = self._applied.overlay.bytes_total
         bound = growth.bound(commands, size, space.state_used + unsaved)

@@ -68,7 +68,7 @@ def format_evidence(evidence: str) -> str:
     def decoded(match: re.Match[str]) -> str:
         try:
             data = ast.literal_eval(match[0])
-        except (ValueError, SyntaxError):
+        except ValueError, SyntaxError:
             return match[0]
         try:
             return f"`{_format_command(decode_command(data))}`"

@@ -56,7 +56,7 @@ class LoopingClient:
             self.open += 1
             try:
                 await self._act(world.members[names[self._draw(len(names))]])
-            except (ProcessDied, NotUpgraded, Overtaken):
+            except ProcessDied, NotUpgraded, Overtaken:
                 pass
             except RequestError as error:
                 world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)

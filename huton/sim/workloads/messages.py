@@ -103,7 +103,7 @@ class MessageClient:
                 self._acknowledged = await self._publish(ProcessBackend(world, member, self.name))
                 if world.options.workload.shard_channels and self._draw(4) == 0:
                     await self._publish_sharded(member)
-            except (ProcessDied, NotUpgraded, CommandFailed):
+            except ProcessDied, NotUpgraded, CommandFailed:
                 pass
             except RequestError as error:
                 world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)

@@ -31,7 +31,7 @@ def presence(application: Application, queues: Sequence[str], concurrency: int) 
                 with subscription:
                     while not stop.is_set():  # The wait also resumes the subscription after a failover.
                         subscription.next()
-            except (huton.Closed, huton.PermissionDenied):
+            except huton.Closed, huton.PermissionDenied:
                 return
             except huton.HutonError:
                 stop.wait(RETRY_S)

@@ -139,7 +139,7 @@ class Worker:
             for thread in threads:
                 thread.start()
             _join(threads)
-        except (Exception, KeyboardInterrupt, SystemExit):
+        except Exception, KeyboardInterrupt, SystemExit:
             stop.set()
             _join(threads)
             raise

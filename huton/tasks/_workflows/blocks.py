@@ -22,7 +22,6 @@ import attrs
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
 from huton._util.exception_groups import leaves
-from huton._util.system.isolated_loop import count_cancellations, uncancel
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
@@ -290,13 +289,13 @@ def _catching(block: Block, is_async: bool) -> Iterator[list[Block]]:
             cancellations = task.cancelling()
             try:
                 yield caught
-            except asyncio.CancelledError as cancelled:
-                if not block.has_expired or count_cancellations(task, cancelled, cancellations) > 1:
+            except asyncio.CancelledError:
+                if not block.has_expired or task.cancelling() > cancellations + 1:
                     raise
                 caught.append(block)
             finally:
                 if block.has_expired and block.scope:
-                    uncancel(task, cancellations)
+                    task.uncancel()
     except (Expired, BaseExceptionGroup) as error:
         if not all(isinstance(each, Expired) and each.args[0] is block for each in leaves(error)):
             raise

@@ -171,7 +171,7 @@ class Enqueues:
         replay_log, before = self._replay_log, self._replay_log.latest
         try:
             yield
-        except (asyncio.CancelledError, Expired):
+        except asyncio.CancelledError, Expired:
             if not self._attempt.is_over and ("transact", name) not in self._history.records:
                 if task._unique_key is None:
                     number = self._listed.setdefault(name, len(self._listed))

@@ -519,14 +519,14 @@ class BaseContext:
                         returned.append(value := await value)
                         is_awaiting = False
                 return await save(runtime, value)
-            except (asyncio.CancelledError, trio.Cancelled):
+            except asyncio.CancelledError, trio.Cancelled:
                 if returned and (attempt.is_timed_out or attempt.is_lost):
                     attempt.finish_in_thread(lambda: complete(save(BLOCKING, returned[0])))
                 raise
 
         try:
             step = await self._once(runtime, "step", name, operation, can_stop)
-        except (asyncio.CancelledError, trio.Cancelled):
+        except asyncio.CancelledError, trio.Cancelled:
             is_intended = attempt.handled == len(attempt.raised)  # Otherwise ``Branches.step`` lets it continue.
             if is_intended and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))

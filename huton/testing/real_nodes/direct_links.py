@@ -80,10 +80,10 @@ class LinkClient(Process):
             self._before_write()
             try:
                 total = bucket.increment(key, timeout=self._random.choice((*[None] * 50, 0.002, 0.5)))
-            except (OutcomeUnknown, TimeoutError):
+            except OutcomeUnknown, TimeoutError:
                 undecided += 1
                 continue
-            except (NoLeader, Overloaded):  # These errors promise that nothing was written.
+            except NoLeader, Overloaded:  # These errors promise that nothing was written.
                 continue
             self.scheduler.record(f"{key} = {total}")
             if not known < total <= known + 1 + undecided:

@@ -181,7 +181,7 @@ class NodeProcess(Process):
             nursery.start_soon(self._loop.serve)
             try:
                 await self._run_node()
-            except* (StorageError, OSError):
+            except* StorageError, OSError:
                 if not self.host.disk.has_failed:
                     raise
             # The process outlives its node for a moment, in which its threads must not read.

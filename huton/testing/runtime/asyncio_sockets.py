@@ -52,7 +52,6 @@ class NetworkLoop(WatchedLoop):
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """Do not log the failures of a killed program's connections, which a real process would not live to see."""
-        # On Python 3.11.7, asyncio's own callback fails if the task of a connection is cancelled.
         is_expected = "transport" in context or isinstance(context.get("exception"), asyncio.CancelledError)
         if not (is_expected and current.thread is not None and current.thread.terminating):
             super().default_exception_handler(context)

@@ -110,7 +110,7 @@ def _is_debugger_attached() -> bool:
 
     ``sys.gettrace`` would also report Hypothesis, which traces the calling thread after a failure.
     """
-    if sys.version_info >= (3, 12) and sys.monitoring.get_tool(sys.monitoring.DEBUGGER_ID) is not None:
+    if sys.monitoring.get_tool(sys.monitoring.DEBUGGER_ID) is not None:
         return True
     coverage = getattr(sys.modules.get("coverage"), "Coverage", None)
     return threading.gettrace() is not None and (coverage is None or coverage.current() is None)

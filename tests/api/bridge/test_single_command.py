@@ -92,7 +92,7 @@ def test_closing_the_node_ends_every_writer_and_keeps_acknowledged_writes(tmp_pa
         for number in count():
             try:
                 bucket.set(key, b"%d" % number)
-            except (trio.ClosedResourceError, OutcomeUnknown, NoLeader):
+            except trio.ClosedResourceError, OutcomeUnknown, NoLeader:
                 return number - 1
         raise AssertionError
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from math import inf, nan
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypeAliasType, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -16,7 +16,6 @@ import attrs
 import msgspec
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import huton
 from huton._api.codecs import make_coder
@@ -345,7 +344,7 @@ def test_a_configuration_that_rewrites_nothing_is_accepted(kind, config):
 @pytest.mark.parametrize("is_opened_early", [False, True])
 def test_a_model_may_name_a_class_that_is_defined_after_it(is_opened_early, monkeypatch):
     class Row(pydantic.BaseModel):
-        x: "Later"  # noqa: F821
+        x: Later  # noqa: F821
 
     if is_opened_early:
         new_bucket(Row)

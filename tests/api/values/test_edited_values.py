@@ -467,7 +467,7 @@ def test_a_stored_time_may_pass():
     class Reminder(pydantic.BaseModel):
         at: pydantic.FutureDatetime
         size: pydantic.PositiveInt = 1
-        later: list["Reminder"] = []
+        later: list[Reminder] = []
         _owner: str = "nobody"
 
     past = PARIS.replace(year=2001)

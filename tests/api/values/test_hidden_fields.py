@@ -2,11 +2,10 @@
 
 import dataclasses
 import json
-import sys
 import threading
 from contextlib import suppress
 from decimal import Decimal
-from typing import Annotated, Any, Generic, NewType, NotRequired, TypeVar
+from typing import Annotated, Any, Generic, NewType, NotRequired, TypeAliasType, TypeVar
 
 import attrs
 import msgspec
@@ -16,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, Field, PlainSerializer, PrivateAttr
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 import huton.sync
 from huton import InvalidRequest
@@ -389,7 +388,7 @@ def test_a_type_is_refused_behind_any_declaration():
 
 @pytest.mark.parametrize(
     "source",
-    ['Amounts = list["int | Missing"]', *["type Amounts = list[int | Missing]"] * (sys.version_info >= (3, 12))],
+    ['Amounts = list["int | Missing"]', "type Amounts = list[int | Missing]"],
 )
 def test_an_alias_with_an_unresolved_name_stands_for_any(source):
     exec(source, names := {})

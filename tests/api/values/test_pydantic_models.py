@@ -109,7 +109,7 @@ def test_huton_imports_none_of_the_libraries() -> None:
 
 def test_a_subclass_of_a_class_that_is_defined_after_its_use_runs_its_hook(pydantic, monkeypatch) -> None:
     class Wallet(pydantic.BaseModel):
-        card: "LaterCard"  # noqa: F821
+        card: LaterCard  # noqa: F821
 
     class Card(pydantic.BaseModel):
         number: str

@@ -255,7 +255,9 @@ def test_module_types_and_field_ttls_are_named(inward: Ends, monkeypatch: pytest
             return [5_000 if field == b"m1" else -1 for field in command[4:]]
         return b"ReJSON-RL" if command == (b"TYPE", b"text") else reply
 
-    monkeypatch.setattr(RedisStore, "read", lambda self, commands: list(map(fake, commands, read(self, commands))))
+    monkeypatch.setattr(
+        RedisStore, "read", lambda self, commands: list(map(fake, commands, read(self, commands), strict=False))
+    )
 
     assert inward.copy()[1] == {
         "text": "the type ReJSON-RL is not supported",

@@ -27,7 +27,6 @@ import click
 from tests.compatibility.redis.outcomes import EXPECTED, classify, describe, exit_code
 from tests.compatibility.redis.servers import MEMORY_DIRECTORY
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.archives import extract
 
 SUITE_PATH: Final = Path(__file__).with_name("suite_path")
 
@@ -74,7 +73,7 @@ def fetch(package: str, directory: Path) -> Path:
         options = ("--quiet", "--no-deps", f"--no-binary={package}", f"--dest={directory}")
         subprocess.run((sys.executable, "-m", "pip", "download", *options, name.replace("-", "==")), check=True)
         with tarfile.open(directory / f"{name}.tar.gz") as archive:
-            extract(archive, directory)
+            archive.extractall(directory)
     return directory / name
 
 

@@ -12,7 +12,6 @@ import redis
 
 import huton.sync
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 HERE = Path(__file__).parent
@@ -23,7 +22,7 @@ SAMPLES = HERE / "samples"
 
 def unpack(archive: Path, directory: Path) -> None:
     with tarfile.open(archive) as files:
-        extract(files, directory)
+        files.extractall(directory)
 
 
 class Client(redis.Connection):

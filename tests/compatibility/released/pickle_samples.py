@@ -72,7 +72,7 @@ def matches(value, expected):
         value = {str(key): item for key, item in value.items()}
         return all(matches(value[key], item) for key, item in expected.items())
     if isinstance(value, list | tuple):
-        return len(value) == len(expected) and all(map(matches, value, expected))
+        return len(value) == len(expected) and all(map(matches, value, expected, strict=False))
     return expected in (value, str(value), repr(value))
 
 

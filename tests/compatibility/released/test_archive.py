@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 import huton.sync
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -26,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 )
 def test_archive_restores(tmp_path, options, orders, jobs):
     with tarfile.open(Path(__file__).parent / "format-10" / "archive.tgz") as sample:
-        extract(sample, tmp_path)
+        sample.extractall(tmp_path)
     restore = ["restore", tmp_path / "archive", *options, "--data-dir", tmp_path / "data"]
 
     subprocess.run([sys.executable, "-m", "huton", *restore], check=True)

@@ -24,7 +24,6 @@ import pytest
 from huton.tasks import AsyncContext, Context, Tasks
 from tests.compatibility.released.harness import opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -85,7 +84,7 @@ async def impatient(context: AsyncContext) -> str:
 @pytest.fixture
 def node(sample, tmp_path, monkeypatch):
     with tarfile.open(Path(__file__).parent / "format-10" / "controls.tgz") as files:
-        extract(files, tmp_path)
+        files.extractall(tmp_path)
     moment = (tmp_path / "moment").read_text()
     if sample != "stopped":
         options = ["--data-dir", tmp_path / sample, *(["--at", moment] if sample == "earlier" else [])]

@@ -24,7 +24,6 @@ from huton.core.raft.types import DATA_VERSION
 from huton.errors import LockTaken
 from tests.compatibility.released.harness import Client
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -47,7 +46,7 @@ EVALUATED_SCRIPT = "7d3f9c463333ac34c2e4cd67faf4417ce3f35af0"
 @pytest.mark.parametrize("sample", EXPECTED)
 def test_released_features_are_complete_and_usable(tmp_path: Path, sample: str) -> None:
     with tarfile.open(SAMPLES / "features.tgz") as archive:
-        extract(archive, tmp_path)
+        archive.extractall(tmp_path)
     directory, options = {
         "killed": ("killed", {"bind": str(free_address()), "shared": False}),
         "stopped": ("stopped", {}),

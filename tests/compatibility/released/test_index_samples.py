@@ -12,7 +12,6 @@ from huton.core.kv.record_families import audit_state
 from tests.compatibility.released.index_samples import INDEXES, ROWS, SAMPLE, Row
 from tests.compatibility.released.log.replay import first_difference
 from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -22,7 +21,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 def samples(tmp_path, monkeypatch):
     """Extract the samples into the working directory, a day after they were written."""
     with tarfile.open(SAMPLE) as files:
-        extract(files, tmp_path)
+        files.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     set_wall_clock(monkeypatch, int(Path("written-at").read_text()) + DAY_S)
 

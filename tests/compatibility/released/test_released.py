@@ -46,7 +46,6 @@ from huton.core.replica.write_types import SessionOver
 from huton.errors import FormatTooNew, SessionExpired
 from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
 from tests.runtime.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
-from tests.support.archives import extract
 from tests.support.files import find_files
 from tests.support.releases import LAST_DATA_VERSION
 from tests.support.waiting import until
@@ -107,7 +106,7 @@ def without_downtime(expected: dict[str, Any]) -> dict[str, Any]:
 
 def unpack(released: Path, path: Path) -> None:
     with tarfile.open(released / "data.tgz") as archive:
-        extract(archive, path)
+        archive.extractall(path)
 
 
 def check_contents(node: Node, expected: dict[str, Any]) -> None:

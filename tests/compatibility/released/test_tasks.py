@@ -25,7 +25,6 @@ from huton.tasks import Context, TaskCancelled, TaskFailed, Tasks
 from tests.compatibility.released.harness import Client, opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -108,7 +107,7 @@ def directory(tmp_path: Path, sample: str, monkeypatch: pytest.MonkeyPatch) -> P
     """Return the data directory of *sample*."""
     set_wall_clock(monkeypatch, OPENED_AT)
     with tarfile.open(ARCHIVE) as archive:
-        extract(archive, tmp_path)
+        archive.extractall(tmp_path)
     if sample != "backup":
         return tmp_path / sample
     with opened(tmp_path / "restored", restore=tmp_path / "backup"):

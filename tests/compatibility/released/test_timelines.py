@@ -35,7 +35,6 @@ from huton.tasks import AsyncContext, Context, Tasks
 from tests.compatibility.released.harness import Client, opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -118,7 +117,7 @@ async def nested(context: AsyncContext) -> str:
 def samples(tmp_path, monkeypatch):
     """Extract the samples into the working directory, a day after they were written."""
     with tarfile.open(Path(__file__).parent / "format-11" / "timelines.tgz") as files:
-        extract(files, tmp_path)
+        files.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     set_wall_clock(monkeypatch, int(datetime.fromisoformat(Path("moment").read_text()).timestamp()) + DAY_S)
     calls.clear()

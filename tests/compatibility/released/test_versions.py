@@ -26,7 +26,6 @@ from huton.sync import open as open_node
 from huton.tasks import AsyncContext, Context, Tasks
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
-from tests.support.archives import extract
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
@@ -86,7 +85,7 @@ async def native(context: AsyncContext) -> str:
 def samples(tmp_path, monkeypatch):
     """Extract the samples into the working directory, a day after they were written."""
     with tarfile.open(Path(__file__).parent / "format-12" / "versions.tgz") as files:
-        extract(files, tmp_path)
+        files.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     end = float(Path("held-until").read_text())
     set_wall_clock(monkeypatch, int(end) - 6 * DAY_S)

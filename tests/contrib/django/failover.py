@@ -87,7 +87,7 @@ class Visitor:
             started_at = time.monotonic()
             try:
                 counts = user.get(machine.web, "/visit")
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 assert machine.kills != kills, f"a request to {machine.name} failed, although it was not killed"
                 in_doubt += 1
                 self.interrupted += 1

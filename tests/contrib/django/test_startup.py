@@ -106,10 +106,7 @@ def test_each_shared_directory_starts_once(opened: list[str]) -> None:
     assert opened == ["/a"]
 
 
-def test_invalid_settings_are_logged(
-    opened: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(task_checks, "version_problem", lambda: None)
+def test_invalid_settings_are_logged(opened: list[str], caplog: pytest.LogCaptureFixture) -> None:
     tasks = {"jobs": {"BACKEND": task_checks.BACKEND, "LOCATION": "/c", "OPTIONS": {"colour": 1}}}
 
     with caches(("/a", {"bind": "127.0.0.1:7420", "expect": 2}), ("/b", {})), override_settings(TASKS=tasks):

@@ -327,7 +327,7 @@ def test_forked_web_workers_enqueue_through_an_inherited_node(shop, start):
 
 def test_the_examples_of_the_page_work(tmp_path, monkeypatch):
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
-    blocks = [block for block in blocks_of("docs/guide/django.md") if block.is_skipped]  # These need Django 6.
+    blocks = [block for block in blocks_of("docs/guide/django.md") if block.is_skipped]  # These need a new project.
     assert blocks
 
     with open_shell(tmp_path) as shell:

@@ -1,4 +1,4 @@
-"""The task backend, with workers in this process. It needs Django 6, so ``nox -s django -- tasks`` runs it."""
+"""The task backend, with workers in this process."""
 
 from __future__ import annotations
 

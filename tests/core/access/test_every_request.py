@@ -182,7 +182,7 @@ async def enter(manager: AbstractAsyncContextManager[Any]) -> None:
         pass
 
 
-async def first(items: AsyncGenerator[Any, None]) -> None:
+async def first(items: AsyncGenerator[Any]) -> None:
     async with aclosing(items):
         await anext(items, None)
 

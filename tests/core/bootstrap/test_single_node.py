@@ -470,7 +470,7 @@ class World:
     def __init__(self, expects: list[int | None], random: Random) -> None:
         self.random = random
         self.now = 0
-        nodes = map(Node, map(member, "abcdefgh"), expects)
+        nodes = map(Node, map(member, "abcdefgh"), expects, strict=False)
         self.nodes = {node.me.address: node for node in nodes}
         self.founded: list[bytes] = []
         self._due: list[tuple[int, int, Callable[[], None]]] = []

@@ -137,7 +137,7 @@ def test_a_thread_recognizes_groups_too():
 
 @pytest.mark.parametrize("first", ["cancellation", "child", "child-during-block"])
 def test_a_lost_term_does_not_hide_a_cancellation(first):
-    """Before Python 3.13, a task group raises the errors of its children in place of ``CancelledError``."""
+    """A task group raises the errors of its children in place of ``CancelledError``."""
 
     async def main(node):
         async def fail():

@@ -331,7 +331,7 @@ class Trial:
     def note_loss(self, lock_or_job: Any) -> None:
         try:
             lock_or_job.check()
-        except (huton.LockLost, huton.LeaseLost):
+        except huton.LockLost, huton.LeaseLost:
             self._count(LOST_LEASE)
 
     def contend(self, transaction: Any) -> None:

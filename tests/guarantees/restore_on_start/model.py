@@ -19,7 +19,6 @@ import trio
 import huton
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from tests.guarantees.restore_on_start.world import Machine, World
-from tests.support.archives import extract
 from tests.support.files import find_files
 
 SAMPLES = {path.stem: path for path in find_files(Path(__file__).parents[2], "compatibility/released/prefixes/*.tgz")}
@@ -123,7 +122,7 @@ class Deployment:
         self.setup, self.random, self.inherited = setup, Random(setup.seed), []
         if setup.origin in SAMPLES:
             with tarfile.open(SAMPLES[setup.origin]) as sample:
-                extract(sample, root)
+                sample.extractall(root)
             (root / "prefix").rename(root / "backups")
             self.inherited = json.loads((root / "expected.json").read_text())
         epoch = int(self.inherited[-1]["time"]) + 60 if self.inherited else 1_800_000_000

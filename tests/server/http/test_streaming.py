@@ -37,7 +37,7 @@ class Source:
     async def _respond(self, _host: ServerContext, _request: Request) -> Response:
         return Response(200, (), self._pieces())
 
-    async def _pieces(self) -> AsyncGenerator[bytes, None]:
+    async def _pieces(self) -> AsyncGenerator[bytes]:
         try:
             while True:
                 self.asked += 1

@@ -34,7 +34,7 @@ BUDGETS = {
     "locks": {"handover": 34_600},
     "testing": {"example": 1_820_000},
 }
-"""For Python 3.15: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
+"""About 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
 
 SAMPLES = 24
 EXAMPLE_SAMPLES = 2

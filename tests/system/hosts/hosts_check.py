@@ -39,7 +39,7 @@ User nobody
 Group nogroup
 LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
 LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
-LoadModule wsgi_module /usr/lib/apache2/modules/mod_wsgi.so
+LoadModule wsgi_module {module}
 WSGISocketPrefix {site}/wsgi
 WSGIDaemonProcess app processes=2 home={site} python-home={environment}
 WSGIProcessGroup app
@@ -126,11 +126,6 @@ def check_results(site, *, runs_exit_handlers=True):
         pytest.param(f"{GUNICORN} --preload", id="gunicorn-preload"),
         pytest.param(f"{UWSGI} --lazy-apps", id="uwsgi-lazy-apps"),
         pytest.param(f"{UWSGI} --py-call-uwsgi-fork-hooks", id="uwsgi-fork-hooks"),
-        pytest.param(
-            f"{UWSGI} --py-call-osafterfork",
-            id="uwsgi-osafterfork",
-            marks=pytest.mark.skipif(sys.version_info >= (3, 13), reason="this option crashes Python"),
-        ),
     ],
 )
 def test_web_server(site, command):
@@ -141,10 +136,22 @@ def test_web_server(site, command):
 
 @pytest.fixture(scope="module")
 def environment():
-    """Debian's mod_wsgi needs Debian's Python, and PyInstaller would bundle the tests' libraries."""
+    """Apache's user must be able to read it, and PyInstaller would bundle the tests' libraries."""
     with public_directory() as path:
-        run(path, "uv", "venv", "--no-project", "--python", "/usr/bin/python3", "venv")
-        run(path, "uv", "pip", "install", "--python", "venv", "--reinstall-package", "huton", ROOT, "pyinstaller")
+        run(path, "uv", "venv", "--no-project", "--python", sys.executable, "venv")
+        run(
+            path,
+            "uv",
+            "pip",
+            "install",
+            "--python",
+            "venv",
+            "--reinstall-package",
+            "huton",
+            ROOT,
+            "pyinstaller",
+            "mod_wsgi",
+        )
         run(path, "venv/bin/python", "-c", "import huton._server.shared.process, huton.sync; huton.sync.DictView")
         yield path / "venv"
 
@@ -152,7 +159,8 @@ def environment():
 @pytest.mark.xdist_group("environment")
 def test_mod_wsgi(site, environment):
     (bind,) = free_addresses(1)
-    (site / "apache.conf").write_text(APACHE.format(bind=bind, site=site, environment=environment))
+    (module,) = environment.glob("lib/*/site-packages/mod_wsgi/server/mod_wsgi*.so")
+    (site / "apache.conf").write_text(APACHE.format(bind=bind, site=site, environment=environment, module=module))
     if os.getuid() == 0:
         subprocess.run(["chown", "-R", "nobody:nogroup", site], check=True)
     serve(site, bind, "/usr/sbin/apache2", "-d", site, "-f", "apache.conf", "-D", "FOREGROUND")

@@ -89,7 +89,7 @@ class GrowthMonitor(threading.Thread):
                     entries = member.client.status()["commit_index"]
                     memory, disk = memory_mib(member.pid), used_mib(member.directory / member.name)
                     files = len(list(Path(f"/proc/{member.pid}/fd").iterdir()))
-                except (HutonError, OSError, ValueError, lmdb.Error):
+                except HutonError, OSError, ValueError, lmdb.Error:
                     continue  # The process has just exited.
                 self.samples.append(Sample(member.name, at, entries, memory, disk, files))
 

@@ -151,7 +151,7 @@ class Links:
                 dialler.settimeout(HELLO_TIMEOUT_S)
                 sender, first = _first_frame(dialler)
                 dialler.settimeout(None)
-            except (OSError, RemoteError):
+            except OSError, RemoteError:
                 return
             link = self._link(frozenset((sender, name)))
             if not link.flows.wait(TCP_USER_TIMEOUT_S) or link.broken:

@@ -78,7 +78,7 @@ def _compiled_command(python: str) -> Sequence[str]:
     probe = (python, "-P", "-c", "import huton.core.raft.core as core; assert not core.__file__.endswith('.py')")
     try:
         subprocess.run(probe, check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise click.BadParameter(f"{python} does not import a compiled huton", param_hint="--compiled") from None
     return parse_agent_command(python)
 

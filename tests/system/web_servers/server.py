@@ -108,7 +108,7 @@ class Client:
             connection.request("POST", f"/{self._name}")
             response = connection.getresponse()
             body = response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             # The worker was killed, or the server is not listening yet.
             self.unknown += 1
             return False

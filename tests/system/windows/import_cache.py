@@ -9,6 +9,8 @@ from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 
+sys.get_lazy_imports = lambda: "normal"  # This is Python 3.14; see wine.py.
+
 CACHE = f"{sys.prefix}/imports.cache"
 
 ENTRY_POINTS = (

@@ -35,6 +35,6 @@ def work_in_a_thread(node: huton.sync.Node, done: list[str]) -> None:
     for job in ("a", "b", "c"):
         try:
             node.bucket("jobs").set(job, b"mine", only_if="absent")
-        except (huton.CompareFailed, huton.OutcomeUnknown):
+        except huton.CompareFailed, huton.OutcomeUnknown:
             continue
         done.append(job)

@@ -31,7 +31,7 @@ def directory(tmp_path: Path) -> Path:
 
 @pytest.mark.real_time
 def test_strict_client_accepts_the_node_certificate(directory: Path) -> None:
-    """``ssl.create_default_context`` enables these checks since Python 3.13."""
+    """``ssl.create_default_context`` enables these checks."""
     client = ssl.create_default_context(cafile=directory / "ca.crt")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
 

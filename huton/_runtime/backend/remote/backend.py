@@ -219,7 +219,7 @@ class RpcBackend:
     def new_snapshot(self) -> RpcSnapshot:
         return RpcSnapshot(self.connection)
 
-    async def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
+    async def backup(self, *, local: bool) -> AsyncGenerator[bytes]:
         connection = self.connection
         handle, number = connection.new_handle(), 0
         try:
@@ -258,7 +258,7 @@ class RpcBackend:
                             return
                 except Fenced:
                     raise
-                except (NoLeader, Overloaded):
+                except NoLeader, Overloaded:
                     reason = None
                 await trio.sleep(delay_s := min(1.5 * delay_s, READY_RETRY_S_MAX))
         except trio.Cancelled as cancelled:

@@ -157,7 +157,7 @@ class FileServer:
     async def _serve(self, node: ReadOnlyNode, stream: trio.abc.Stream) -> None:
         try:
             await serve_rpc_client(node, self._admin, stream)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         finally:
             await trio.aclose_forcefully(stream)

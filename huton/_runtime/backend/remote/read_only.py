@@ -116,7 +116,7 @@ def _connect_unshared(directory: SharedDirectory) -> socket | None:
     try:
         sockets, name = inspection_socket_location(directory.path)
         return sockets.connect(name) or sockets.connect(name + READERS_SUFFIX)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return None
 
 
@@ -125,7 +125,7 @@ async def _use_database(directory: SharedDirectory) -> AsyncIterator[_Database]:
     """Count a client during the block. The last client stops the server."""
     try:
         file = (directory.path / IDENTIFYING_FILE).stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise StorageError(f"{directory.path} is not a huton data directory, and read_only=True creates none") from None
     except OSError as error:
         raise StorageError(f"{error.filename}: {error.strerror or error}") from error

@@ -260,7 +260,7 @@ def _ignore_errors() -> Iterator[None]:
     """
     try:
         yield
-    except* (HutonError, trio.ClosedResourceError):
+    except* HutonError, trio.ClosedResourceError:
         pass
     except* Exception as errors:
         _error_log.report("scheduling transactions", errors)

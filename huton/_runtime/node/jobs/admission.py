@@ -105,7 +105,7 @@ class JobAdmission:
             except StorageFull:
                 self._replica.request_checkpoint()  # Deletions free no space until they are saved.
                 raise
-            except (CommandFailed, StorageError, OSError, MemoryError):
+            except CommandFailed, StorageError, OSError, MemoryError:
                 pass  # Writing or applying the command reports the error.
         self._admitted_bytes += size
 

@@ -77,7 +77,7 @@ class JobHandoff:
         try:
             queue = read_queue(replica.state, put.name) if put.key else None
             return queue is None or not queue.key_owner(put.key)
-        except (StorageError, OSError):
+        except StorageError, OSError:
             return False  # Applying the command reports the error.
 
 

@@ -438,7 +438,6 @@ class PeerTransport:
         tls_reason = explain_key_failure(self._tls.dial if self._tls else None, error) or tls_failure_reason(error)
         reason = tls_reason or str(error.__cause__ or error) or "the connection broke"
         # A dialer may hang up during the handshake. If it has rejected this node, it reports the reason itself.
-        # Python 3.11.2 reports that as a clean close.
         dialer_left = not connection.address and isinstance(error.__cause__, ssl.SSLEOFError | ssl.SSLZeroReturnError)
         self._peers.on_closed(self._env.clock.now(), connection, reason, warn=bool(tls_reason) and not dialer_left)
         self._execute_effects()

@@ -310,7 +310,7 @@ def list_schedules(reader: StateReader, bucket: str, now: float) -> list[dict[st
     for key, record in islice(scan_range(reader, bucket.encode(), prefix, None, None, reverse=False), SLICE_RECORDS):
         try:
             stored = msgspec.json.decode(record_value(record), type=_Schedule)
-        except (ValueError, RecursionError, WrongType, msgspec.DecodeError):
+        except ValueError, RecursionError, WrongType, msgspec.DecodeError:
             stored = _Schedule(rule="damaged")
         run, run_size = _read_summary(reader, bucket, stored.run, now)
         name, queue, rule = map(_cut, (key.removeprefix(prefix).decode(errors="replace"), stored.queue, stored.rule))

@@ -66,7 +66,7 @@ async def subscribe(session: RedisSession, command: Command) -> Reply:
     try:
         # Otherwise a member that lags would deliver messages from before the subscription.
         await linearizable_state(session.backend)
-    except (NoLeader, Overloaded):
+    except NoLeader, Overloaded:
         # Clients assume that SUBSCRIBE has succeeded, and subscribe again only after they reconnect.
         session.closing = True
         raise

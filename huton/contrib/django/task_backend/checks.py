@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-import django
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -27,8 +26,6 @@ def check_task_backends(**_: object) -> list[checks.CheckMessage]:
     }
     if not entries:
         return []
-    if problem := version_problem():
-        return [checks.Error(problem, obj=name, id="huton.E006") for name in entries]
     messages: list[checks.CheckMessage] = []
     others: dict[str, CacheOptions | TaskOptions] = {f"CACHES[{alias!r}]": it for alias, it in valid_caches().items()}
     for name, params in entries.items():
@@ -52,7 +49,7 @@ def valid_task_backends(on_invalid: Callable[[str, Exception], None]) -> list[Ta
     """
     valid = []
     for alias, params in getattr(settings, "TASKS", {}).items():
-        if _uses_huton(params.get("BACKEND", "")) and not version_problem():
+        if _uses_huton(params.get("BACKEND", "")):
             try:
                 valid.append(parse_task_options(params))
             except ImproperlyConfigured as error:
@@ -60,16 +57,9 @@ def valid_task_backends(on_invalid: Callable[[str, Exception], None]) -> list[Ta
     return valid
 
 
-def version_problem() -> str | None:
-    """Return a message if the installed version of Django has no tasks framework."""
-    if django.VERSION >= (6, 0):
-        return None
-    return f"huton's task backend needs Django 6.0 or later, but this is Django {django.get_version()}."
-
-
 def _uses_huton(path: str) -> bool:
-    if path == BACKEND or version_problem():
-        return path == BACKEND
+    if path == BACKEND:
+        return True
     try:
         backend = import_string(path)
     except ImportError:

@@ -153,7 +153,7 @@ class Popped(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
             if not starts or position - starts[-1] == V9_KEYS_MAX or size > VALUE_BYTES_MAX:
                 starts.append(position)
                 size = len(element)
-        for part in reversed(list(map(slice, starts, [*starts[1:], None]))):
+        for part in reversed(list(map(slice, starts, [*starts[1:], None], strict=False))):
             yield msgspec.structs.replace(self, elements=self.elements[part], scores=self.scores[part])
 
 

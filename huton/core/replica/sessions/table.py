@@ -396,7 +396,7 @@ class SessionTable:
         if self._batch_machine is None or not revisions.is_counted:
             return []
         sequences: list[int] = list(map(_FIRST, commands))
-        if not all(map(lt, [session.last_sequence, *sequences], sequences)):
+        if not all(map(lt, [session.last_sequence, *sequences], sequences, strict=False)):
             return []  # There is a duplicate.
         context, transaction = (
             ApplyContext(index, cluster_time, revisions.last + 1, revisions.version, changes),
@@ -558,7 +558,7 @@ def _apply_atomically(
         data = machine.apply(context, command, transaction)
     except CommandFailed as error:
         return WriteOutcome(OutcomeStatus.FAILED, code=error.code, message=str(error))
-    except (MemoryError, OSError, StorageError):
+    except MemoryError, OSError, StorageError:
         # A local failure must not become the command's outcome, which would then differ between replicas.
         raise
     except Exception as error:

@@ -153,7 +153,7 @@ class _Operation:
         )
         try:
             await (self._draw.choice(kinds) if self._draw.below(20) else self._invalid_call)()
-        except (ProcessDied, AmbiguousWrite, NotUpgraded):
+        except ProcessDied, AmbiguousWrite, NotUpgraded:
             pass
         except InvalidRequest:
             if not (limits.query_bytes or limits.values_bytes):
@@ -445,7 +445,7 @@ class _Operation:
         for store in stores:
             buckets = {name: TransactionModel(store, name) for name in BUCKETS}
             expected = [call_in_transaction(call, buckets[call.bucket]) for call in calls[: len(found)]]
-            if all(map(_equal_in_transaction, calls, found, expected)):
+            if all(map(_equal_in_transaction, calls, found, expected, strict=False)):
                 for bucket in buckets.values() if is_commit else ():
                     bucket.commit()
                 return
@@ -495,7 +495,7 @@ def _equal_in_transaction(call: Call, found: object, expected: object) -> bool:
 def equal_with_ttls(found: object, expected: object) -> bool:
     """Compare two results. Unlike ``==``, this function compares the TTLs of entries too."""
     if isinstance(found, list) and isinstance(expected, list):
-        return len(found) == len(expected) and all(map(equal_with_ttls, found, expected))
+        return len(found) == len(expected) and all(map(equal_with_ttls, found, expected, strict=False))
     if isinstance(found, KeyValue) and isinstance(expected, KeyValue):
         return found == expected and isclose(found.ttl, expected.ttl)
     return isclose(found, expected) if isinstance(found, float) and isinstance(expected, float) else found == expected

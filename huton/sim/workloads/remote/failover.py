@@ -229,7 +229,7 @@ class ClientProgressCheck:
                         revision = last
                         self._record_progress(label, STREAM_BOUND_NS)
                     await _sleep(world, POLL_NS)
-            except (ProcessDied, NoLeader):
+            except ProcessDied, NoLeader:
                 pass
             finally:
                 cursor.close()

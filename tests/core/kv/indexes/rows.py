@@ -60,7 +60,7 @@ def sort_key(definition: Definition, value: bytes) -> tuple[tuple[Any, ...], ...
         return tuple(
             () if each is None and field.is_nullable else (_READERS[field.kind](each),) for field, each in found
         )
-    except (ValueError, TypeError, KeyError, ArithmeticError):
+    except ValueError, TypeError, KeyError, ArithmeticError:
         return None
 
 

@@ -20,7 +20,7 @@ def with_retries(function, *args):
     for delay in (0.1, 0.5):
         try:
             return function(*args)
-        except (huton.NoLeader, huton.OutcomeUnknown):
+        except huton.NoLeader, huton.OutcomeUnknown:
             time.sleep(delay)
     return function(*args)
 

@@ -17,7 +17,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 import huton
 from huton._util.system.local_time import LocalTimeFormatter
-from huton.contrib.django.task_backend.checks import BACKEND, version_problem
+from huton.contrib.django.task_backend.checks import BACKEND
 from huton.tasks._worker.command import LOG_FORMAT, WorkerCommand
 
 if TYPE_CHECKING:
@@ -51,8 +51,6 @@ class Command(BaseCommand):
         )
 
     def handle(self, **options: Any) -> None:  # Any: the parsed arguments
-        if problem := version_problem():
-            raise CommandError(problem)
         from huton.contrib.django.task_backend.worker import BackendTasks
 
         alias, verbosity = options["backend"], options["verbosity"]

@@ -1,4 +1,4 @@
-"""The README's first program works on each supported Python, and in each of its modes."""
+"""The README's first program works whether or not Python makes all imports lazy."""
 
 from __future__ import annotations
 
@@ -27,9 +27,8 @@ with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as node:
 """
 
 
-@pytest.mark.parametrize("mode", ["normal", "all"] if sys.version_info >= (3, 15) else ["normal"])
+@pytest.mark.parametrize("mode", ["normal", "all"])
 def test_a_program_reads_present_and_missing_keys(mode, tmp_path, monkeypatch):
-    """Before Python 3.11.5, ``mmap.find`` reads beyond its range. Python 3.15 can make all imports lazy."""
     monkeypatch.setenv("PYTHON_LAZY_IMPORTS", mode)  # The node's process inherits it.
 
     done = subprocess.run([sys.executable, "-c", PROGRAM, tmp_path / "data"], capture_output=True, text=True)
