@@ -208,8 +208,7 @@ class _Pool:
 
     def work(self, executor: ThreadPoolExecutor) -> None:
         """Run jobs until none is left."""
-        if (initializer := getattr(executor, "_initializer", None)) is not None:
-            initializer(*executor._initargs)
+        executor._create_worker_context().initialize()  # The executor has no public way to run its initializer.
         while self.jobs:
             future, function = self.jobs.popleft()
             if future.set_running_or_notify_cancel():

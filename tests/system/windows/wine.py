@@ -25,6 +25,9 @@ _get_underlying_socket = lambda sock, *, which=None, real=_get_underlying_socket
 """
 """Wine lacks the requests with which trio looks for layered socket providers."""
 
+CREATE_VENV = "import _winapi, sys, venv; del _winapi.CopyFile2; venv.create(sys.argv[1])"
+"""Wine lacks that function, and ``shutil`` works without it."""
+
 THROUGH_PIPE = ("bash", "-c", 'exec "$@" > >(cat) 2>&1', "bash")
 """Under Wine, Python cannot start with a Linux file as its output."""
 
@@ -54,7 +57,7 @@ def python_under_wine(directory: Path) -> Iterator[list[str]]:
         # The first program starts Wine's services, which keep its output open.
         run([*env, wine, "winecfg", "-v", "win10"], stderr=subprocess.DEVNULL)
         if not venv.exists():
-            run([*env, wine, python, "-m", "venv", "--without-pip", f"Z:{venv}"], stderr=subprocess.STDOUT)
+            run([*env, wine, python, "-c", CREATE_VENV, f"Z:{venv}"], stderr=subprocess.STDOUT)
             platform = ("--python-platform=windows", "--python-version=3.14", "--link-mode=copy")
             needs = ("--requirement", ROOT / "pyproject.toml", "--extra=django", "--extra=testing")
             run(["uv", "pip", "install", "--quiet", *platform, "--target", packages, *needs])

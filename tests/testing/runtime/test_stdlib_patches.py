@@ -62,6 +62,20 @@ def test_dates_are_virtual_and_keep_their_classes(has_time_machine, monkeypatch)
     assert before <= in_the_test <= dt.datetime.now(dt.UTC)
 
 
+def test_a_thread_pool_runs_its_initializer() -> None:
+    local, seen = threading.local(), []
+
+    def program(node) -> None:
+        with ThreadPoolExecutor(1, initializer=setattr, initargs=(local, "name", "ada")) as pool:
+            seen.append(pool.submit(getattr, local, "name", None).result())
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start(program, on="n1")
+        cluster.finished()
+
+    assert seen == ["ada"]
+
+
 def patchable_state() -> list[object]:
     namespaces = (time, os, threading, threading.Thread, ThreadPoolExecutor, random.Random, dt, dt.datetime, dt.date)
     return [random.getstate(), list(sys.meta_path), *[dict(vars(each)) for each in (*namespaces, queue.SimpleQueue)]]
