@@ -10,13 +10,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from time import perf_counter, process_time, thread_time
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 import huton
-
-T = TypeVar("T")
 
 BATCH_ROWS: Final = 100
 FOUND_ROWS: Final = 10
@@ -139,7 +137,7 @@ async def measure_indexes(directory: Path, rows: int, rounds: int) -> list[str]:
     ]
 
 
-async def _compare(
+async def _compare[T](
     ours: Callable[[T], Awaitable[Any]], peer: Callable[[T], object], arguments: Sequence[T], round_size: int
 ) -> tuple[float, float, float]:
     """Call both functions in alternating rounds. Return the seconds of each, and the ratio of their CPU times.
@@ -161,5 +159,5 @@ async def _compare(
     return ours_s, peer_s, (process_time() - first_cpu_s - peer_cpu_s) / peer_cpu_s
 
 
-def _parts(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def _parts[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     return (items[first : first + size] for first in range(0, len(items), size))

@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from copy import deepcopy
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 from uuid import uuid4
 
 import huton
@@ -29,11 +29,8 @@ class Machine(Protocol):
     def restore(self, snapshot: Any, /) -> None: ...
 
 
-M = TypeVar("M", bound=Machine)
-
-
 @asynccontextmanager
-async def replicate(
+async def replicate[M: Machine](
     node: huton.Node, name: str, create: Callable[[], M], *, snapshot_every: int = 1000
 ) -> AsyncIterator[Replicated[M]]:
     """Keep an object from ``create()`` current for the duration of the block. *name* is that of its bucket."""
@@ -45,7 +42,7 @@ async def replicate(
         nursery.cancel_scope.cancel()
 
 
-class Replicated(Generic[M]):
+class Replicated[M: Machine]:
     """One program's copy of the object.
 
     The bucket has a key "log/ID" for each command. Each command also writes "head", whose revision is therefore that of

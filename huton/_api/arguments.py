@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal
 
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.address import Address
@@ -44,19 +44,17 @@ __all__ = [
     "parse_write_ttl",
 ]
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 Key = str | bytes
 """A key or key prefix. A str is encoded as UTF-8."""
 
-Prefix: TypeAlias = Key | tuple[object, ...]
+type Prefix = Key | tuple[object, ...]
 """The beginning of a key. For a bucket whose keys are tuples, it is a tuple of their first parts."""
 
-Bound: TypeAlias = K | Prefix | None
+type Bound[K] = K | Prefix | None
 """The start or stop of a range: a key of the type ``K``, its beginning, or None if the range is open."""
 
-Items = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]
+type Items[V] = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]
 """A mapping of keys to values. It is a union because ``Mapping`` is invariant in its key type."""
 
 Ttl = Seconds | Literal["keep"]
@@ -157,7 +155,7 @@ def keys_bytes(keys: Sequence[object], convert: Callable[[object], bytes] = key_
     return checked
 
 
-def item_bytes(items: Mapping[Any, V], convert: Callable[[object], bytes] = key_bytes) -> dict[bytes, V]:
+def item_bytes[V](items: Mapping[Any, V], convert: Callable[[object], bytes] = key_bytes) -> dict[bytes, V]:
     """Return *items* with each key converted by *convert*.
 
     Raises:

@@ -14,12 +14,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial, wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import ref
 
 from huton.errors import HutonError
-
-C = TypeVar("C", bound=type)
 
 _latest_guard: Final[ContextVar[ref[ExitGuard] | None]] = ContextVar("huton_exit_guard", default=None)
 """The ``ExitGuard`` that was created by the most recent lookup of an exit method.
@@ -72,14 +70,14 @@ def current_guard(manager: object) -> ExitGuard:
     return guard
 
 
-def guard_exit(cls: C) -> C:
+def guard_exit[C: type](cls: C) -> C:
     """Decorate the context manager class *cls*, so that each ``with`` or ``async with`` gets an ``ExitGuard``."""
     name, call = ("__aexit__", _start_exit) if "__aexit__" in vars(cls) else ("__exit__", _exit)
     setattr(cls, name, _GuardedExit(vars(cls)[name], call))
     return cls
 
 
-def closes_on_interrupt(cls: C) -> C:
+def closes_on_interrupt[C: type](cls: C) -> C:
     """Decorate the context manager class *cls* so that an interrupted ``with`` statement still calls ``close``.
 
     This covers an exception, such as ``KeyboardInterrupt``, that is raised while the block is being entered or left.

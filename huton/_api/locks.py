@@ -7,7 +7,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
 from types import TracebackType
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from weakref import WeakSet, ref
 
 import trio
@@ -27,9 +27,6 @@ from huton._util.text import quote_bytes
 from huton.core.kv.commands import Acquire, TransactionCommand
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.errors import InvalidRequest, LockLost, LockTaken
-
-L = TypeVar("L", bound="_AsyncLock")
-
 
 ELECTION_RETRY_S: Final = 0.5
 """How long a caller of ``Node.lead`` waits after a transient error before it requests the lock again."""
@@ -517,7 +514,7 @@ def as_leadership_term(lock: Lock) -> Lock:
     return lock
 
 
-async def leadership_terms(make_lock: Callable[[], L]) -> AsyncGenerator[L]:
+async def leadership_terms[L: _AsyncLock](make_lock: Callable[[], L]) -> AsyncGenerator[L]:
     """Repeatedly create a lock with *make_lock*, acquire it, yield it and release it."""
     while True:
         lock = make_lock()

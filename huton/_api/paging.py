@@ -5,20 +5,18 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from huton._util.public import public
 from huton.core.kv.limits import describe_value, to_builtin
 from huton.errors import InvalidRequest
-
-T = TypeVar("T")
 
 SCAN_TAG: Final = b"key"
 """Identifies the cursors of ``scan``, whose position is a key."""
 
 
 @public("huton")
-class Page(list[T]):
+class Page[T](list[T]):
     """The list of entries that ``scan`` or ``find`` returns.
 
     Attributes:

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from functools import cached_property
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 import attrs
 import trio
@@ -21,12 +21,10 @@ from huton._util.system.forks import real_pid
 from huton.core.replica.channels import Publication
 from huton.errors import WrongProcess
 
-V = TypeVar("V")
-
 
 @public("huton")
 @attrs.frozen(slots=False)
-class Message(Generic[V]):
+class Message[V]:
     """A published message.
 
     Attributes:
@@ -49,7 +47,7 @@ class Message(Generic[V]):
 @public("huton")
 @closes_on_interrupt
 @protected_methods
-class Subscription(Generic[V]):
+class Subscription[V]:
     """The messages that ``Node.subscribe`` asks for. Enter it in an ``async with`` block, and iterate over it.
 
     Every message that is published after the block has started arrives exactly once, in the order of the cluster's

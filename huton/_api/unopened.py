@@ -6,12 +6,10 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, NoReturn, ParamSpec
+from typing import TYPE_CHECKING, NoReturn
 
 from huton._api.node import Node
 from huton._runtime.eventloop.interrupts import protected_methods
-
-P = ParamSpec("P")
 
 
 class Unopened:
@@ -59,7 +57,7 @@ class _TrioContext(Unopened):
         raise TypeError(f"huton.{self._name} cannot be awaited: {self._usage}")
 
 
-def explains_misuse(
+def explains_misuse[**P](
     function: Callable[P, AbstractAsyncContextManager[Node]],
 ) -> Callable[P, AbstractAsyncContextManager[Node]]:
     """Decorate an entry point, so that using its result without ``async with`` raises an error that names the fix."""

@@ -19,7 +19,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, cast
+from typing import Any, Final, NoReturn, cast
 
 import lmdb
 
@@ -31,9 +31,6 @@ from huton._util.system import files
 from huton._util.system.fsync import finish_synchronous_writes, sync_file
 from huton._util.system.mappings import MAP_EXTENDS_FILE
 from huton.errors import CorruptRecord, FormatTooNew, NoSpace, StorageError, WrongProcess
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 READERS_MAX: Final = 254
 """The maximum number of open read transactions, such as unfinished scans, per LMDB environment.
@@ -221,7 +218,7 @@ class LmdbEnvironment:
         except lmdb.Error as error:
             raise self.translate_error(error) from error
 
-    def guarded_write(self, write: Callable[[*Ts], T], *args: *Ts) -> T:
+    def guarded_write[*Ts, T](self, write: Callable[[*Ts], T], *args: *Ts) -> T:
         """Call *write*, which writes to a file outside LMDB, such as the journal.
 
         If *write* raises a disk error, this environment rejects all later writes too.

@@ -10,9 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from threading import local  # noqa: TID251  # starts no thread
-from typing import Final, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Final, Protocol
 
 CHECK_UNITS: Final = 1_000
 """The units of work between two checks of the clock. A unit is about one visited element, or 1 µs."""
@@ -24,7 +22,7 @@ class Interrupted(BaseException):
     """Unwinds a computation that is abandoned, or that will be started again. It must leave nothing changed."""
 
 
-class Computation(Protocol[T]):
+class Computation[T](Protocol):
     """Work that advances only during ``run_slice``."""
 
     result: T
@@ -45,7 +43,7 @@ class Pacer(Protocol):
         """Raise ``Interrupted`` if the work that is running directly must start again as a ``Computation``."""
         ...
 
-    def start(self, work: Callable[[], T]) -> Computation[T]:
+    def start[T](self, work: Callable[[], T]) -> Computation[T]:
         """Return *work* as a computation that has not begun."""
         ...
 
@@ -75,7 +73,7 @@ def pace(units: int = CHECK_UNITS) -> None:
             check()
 
 
-def paced(items: Iterable[T]) -> Iterator[T]:
+def paced[T](items: Iterable[T]) -> Iterator[T]:
     """Yield *items*, and call ``pace`` regularly."""
     for count, item in enumerate(items, 1):
         if not count % _ITEMS_PER_CHECK:

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import get_annotations
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
-
-C = TypeVar("C", bound=type)
 
 DEFINED_IN: Final[dict[type, str]] = {}
 """The module that defines each public class that has been loaded."""
 
 
-def public(module: str) -> Callable[[C], C]:
+def public[C: type](module: str) -> Callable[[C], C]:
     """Return a decorator that makes tracebacks, ``repr`` and pickles name *module* for a class. Put it first.
 
     The types of the class's attributes must be defined before the class. ``inspect.getsource`` finds the methods of a

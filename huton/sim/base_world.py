@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heappush
-from typing import Final, TypeVar
+from typing import Final
 
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, Role
@@ -38,9 +38,6 @@ TIEBREAK_MULTIPLIER: Final = 0x2545F491
 
 Each event's sort key is a multiple of this number, modulo a power of two.
 """
-
-
-T = TypeVar("T")
 
 
 class BaseWorld:
@@ -96,7 +93,7 @@ class BaseWorld:
         self.all_names: Final = self.options.names
         self.workloads: Final[list[object]] = []
 
-    def workloads_of(self, kind: type[T]) -> list[T]:
+    def workloads_of[T](self, kind: type[T]) -> list[T]:
         """Return the run's clients of class *kind*."""
         return [client for client in self.workloads if isinstance(client, kind)]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
-from typing import Generic, TypeVar
 
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.statemachine import FIRST_KEY, ApplyContext, StateReader
@@ -12,10 +11,8 @@ from huton.core.storage.memory import MemoryState
 from huton.core.storage.overlay import Overlay, OverlayTransaction
 from huton.errors import CommandFailed
 
-T = TypeVar("T")
 
-
-class KeyHistory(Generic[T]):
+class KeyHistory[T]:
     """The value of each key after each log entry."""
 
     def __init__(self) -> None:

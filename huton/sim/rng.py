@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from struct import Struct
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 UINT64_RANGE: Final = 1 << 64
 """The exclusive upper bound of ``KeyedRandom.bits``."""
@@ -74,11 +72,11 @@ class KeyedRandom:
         """Return an integer from *low* to *high*, inclusive."""
         return low + self.bits(*key) * (high - low + 1) // UINT64_RANGE
 
-    def choice(self, options: Sequence[T], *key: str | int) -> T:
+    def choice[T](self, options: Sequence[T], *key: str | int) -> T:
         """Return a random item of *options*."""
         return options[self.bits(*key) * len(options) // UINT64_RANGE]
 
-    def shuffled(self, items: Sequence[T], *key: str | int) -> list[T]:
+    def shuffled[T](self, items: Sequence[T], *key: str | int) -> list[T]:
         """Return *items* in a random order."""
         order = sorted(range(len(items)), key=lambda position: (self.bits(*key, position), position))
         return [items[position] for position in order]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attr
 import attrs
@@ -17,8 +17,6 @@ from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Ter
 from huton.core.replica import Effect, Event, Send
 from huton.core.storage.memory import MemoryState
 from huton.core.wire.forwarding import PeerMessage
-
-T = TypeVar("T")
 
 UNLIMITED_BYTES: Final = 1 << 62
 """A byte limit that is never reached."""
@@ -91,7 +89,7 @@ class RunState:
     step_count: int = 0
     _shared: dict[object, Any] = attrs.Factory(dict)
 
-    def shared(self, kind: Callable[[], T]) -> T:
+    def shared[T](self, kind: Callable[[], T]) -> T:
         """Return the run's only instance of the class *kind*, through which clients and checks share their facts."""
         if kind not in self._shared:
             self._shared[kind] = kind()

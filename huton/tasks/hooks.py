@@ -16,7 +16,7 @@ from contextlib import (
 )
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import attrs
 import trio
@@ -36,10 +36,9 @@ from huton.tasks.errors import TaskTimeout
 
 __all__ = ["FailedRun", "StepHooks", "check_hook", "failure_task", "lifespan", "split", "with_headers", "wrap"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-Hook: TypeAlias = Callable[..., Any]
-_Inner: TypeAlias = Callable[[], AbstractContextManager[object]]
+type Hook = Callable[..., Any]
+type _Inner = Callable[[], AbstractContextManager[object]]
 
 HEADERS_CHARACTERS_MAX: Final = 16_384
 
@@ -105,7 +104,7 @@ def with_headers(hooks: Hooks, call: Call) -> Call:
 # ---------------------------------------------------------------------- around a try or a step
 
 
-def around_replays(hook: F) -> F:
+def around_replays[F: Callable[..., Any]](hook: F) -> F:
     """Let the ``around`` *hook* surround each whole try of a workflow too. It must hold nothing that a step needs."""
     vars(hook)["is_around_replays"] = True
     return hook

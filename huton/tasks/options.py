@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from datetime import timedelta, tzinfo
-from typing import Any, Final, Literal, TypeAlias, TypedDict, cast
+from typing import Any, Final, Literal, TypedDict, cast
 
 import attrs
 
@@ -31,8 +31,8 @@ __all__ = [
     "to_seconds",
 ]
 
-Seconds: TypeAlias = float | timedelta
-RetryIf: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Callable[[BaseException], bool]
+type Seconds = float | timedelta
+type RetryIf = type[BaseException] | tuple[type[BaseException], ...] | Callable[[BaseException], bool]
 
 NAME_BYTES_MAX: Final = 200
 QUEUE_BYTES_MAX: Final = 99

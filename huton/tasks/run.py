@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import attrs
 
@@ -37,8 +37,6 @@ from huton.tasks.options import Seconds, check_flag, check_name, to_seconds
 
 __all__ = ["DEAD_CHECK_S", "Run", "dead_check_interval", "why_lost"]
 
-T = TypeVar("T")
-R_co = TypeVar("R_co", covariant=True)
 
 DEAD_CHECK_S: Final = 5.0
 """How often workers and waiting callers look for dead jobs, which no watch reports.
@@ -50,7 +48,7 @@ dead_check_interval: Final = ContextVar("dead_check_interval", default=DEAD_CHEC
 """That interval for waiting callers. A test that skips time leaves the check to its workers."""
 
 
-class Run(Generic[R_co]):
+class Run[R_co]:
     """One enqueued call of a task. Returned by ``Task.enqueue``, ``Task.run`` and ``Tasks.run``.
 
     Each method has a version for asyncio and trio, whose name starts with "a".
@@ -257,7 +255,7 @@ class Run(Generic[R_co]):
             if deadlock is not None:
                 deadlock.end()
 
-    async def _persist(self, runtime: Runtime, deadline: float, request: Callable[[], Awaitable[T]]) -> T:
+    async def _persist[T](self, runtime: Runtime, deadline: float, request: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 return await request()

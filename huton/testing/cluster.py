@@ -18,7 +18,7 @@ from inspect import (
 from itertools import count
 from math import isfinite
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
 from huton import aio, sync
 from huton._api.bucket import Bucket
@@ -55,13 +55,11 @@ if TYPE_CHECKING:
 MemberSelector = str | Sequence[str]
 """A member's name, a sequence of names, or "*" for all members."""
 
-H = TypeVar("H")
-Ts = TypeVarTuple("Ts")
 
 FAULT_DURATION_DEFAULT_S: Final = 3600.0
 
 
-class BaseCluster(NodeOwner, Generic[H]):
+class BaseCluster[H](NodeOwner):
     """The methods shared by ``Cluster`` and ``SyncCluster``. Members are named n1, n2 and so on."""
 
     def __init__(self, simulation: Simulation, process: UserProcess, loop: Literal["trio", "asyncio"]) -> None:
@@ -105,7 +103,7 @@ class BaseCluster(NodeOwner, Generic[H]):
 
     # ------------------------------------------------------------------ programs
 
-    def start(
+    def start[*Ts](
         self,
         function: Callable[[Any, *Ts], object],
         *args: *Ts,
@@ -142,7 +140,7 @@ class BaseCluster(NodeOwner, Generic[H]):
         loop_kind = self._loop_kind_for(function, loop)
         return self._start_programs(function, on, loop_kind, partial(_with_node, function, args, loop_kind))
 
-    def start_main(
+    def start_main[*Ts](
         self,
         main: Callable[[*Ts], object],
         *args: *Ts,
@@ -158,7 +156,7 @@ class BaseCluster(NodeOwner, Generic[H]):
         _check_call(main, args, str(len(args)))
         return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_without_node, main, args))
 
-    def start_fake(
+    def start_fake[*Ts](
         self, host: str, main: Callable[[*Ts], object], *args: *Ts, loop: Literal["trio", "asyncio"] | None = None
     ) -> None:
         """Run ``main(*args)``, a server that imitates an external service, under the name *host*.

@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import wraps
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import attrs
 from hypothesis import HealthCheck, assume, currently_in_test_context, settings
@@ -41,7 +41,6 @@ from huton.testing.verdicts import Allowed, parse_allowed
 
 __all__ = ["ClusterMachine"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 MEMBER_INDEXES = st.integers(0, 6)
 """Indexes of members, taken modulo the cluster size."""
@@ -81,7 +80,7 @@ KEEP_IDLE_EVERY = 16
 """One in this many idle examples is kept, because some machines only watch the members, and never make a call."""
 
 
-def _needs(*kinds: str) -> Callable[[F], F]:
+def _needs[F: Callable[..., Any]](*kinds: str) -> Callable[[F], F]:
     return precondition(lambda machine: any(kind in machine._parsed_fault_kinds for kind in kinds))
 
 

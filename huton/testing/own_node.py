@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import wraps
 from random import Random
-from typing import Any, Concatenate, Final, NoReturn, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, NoReturn
 
 import trio
 
@@ -29,9 +29,6 @@ from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.network import TEST_HOST
 from huton.testing.simulated_node import BaseSimulatedBackend, SimulatedEnv, SimulatedPeers, VirtualClock
 from huton.testing.simulation import Simulation
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 CONFIG: Final = Config(name=TEST_HOST, data_dir="simulated", expect=1)
 
@@ -94,7 +91,7 @@ class _OwnBackend(BaseSimulatedBackend):
         super().__init__(node, node.driver)
         self._leader: Final = node.driver
 
-    def query_at(self, query: Query[R], revision: int) -> R:
+    def query_at[R](self, query: Query[R], revision: int) -> R:
         if not self._leader.is_any_running or self._leader.revision < revision:
             raise Conflict("the member that served this transaction has crashed; nothing was written")
         return super().query_at(query, revision)
@@ -131,7 +128,7 @@ def _delegate(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _delegate_typed(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+def _delegate_typed[**P, R](method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
     """Like ``_delegate``, and keep the types. That needs a method without overloads, for only one runtime."""
     return _delegate(method)
 

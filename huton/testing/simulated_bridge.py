@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 import trio
 
@@ -17,9 +17,6 @@ from huton._runtime.backend.simulation_hook import SimulationHook, simulated_pro
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton.errors import InvalidRequest
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 running_invariant: Final = ContextVar("running_invariant", default="")
 """The name of the invariant that the scheduler is calling. No loop can run meanwhile."""
@@ -85,11 +82,11 @@ class SimulatedLoop(TrioLoop):
     def release(self) -> None:
         """Do nothing: the loop runs as long as its process."""
 
-    def submit(self, call: LoopCall[T]) -> LoopCall[T]:
+    def submit[T](self, call: LoopCall[T]) -> LoopCall[T]:
         self._check_process()
         return super().submit(call)
 
-    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_sync[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         self._check_process()
         caller = self._caller
         results: list[tuple[T | None, Exception | None]] = []
@@ -112,7 +109,7 @@ class SimulatedLoop(TrioLoop):
             raise error
         return value  # type: ignore[return-value]  # a T if there is no error
 
-    def cancel(self, call: LoopCall[T]) -> None:
+    def cancel[T](self, call: LoopCall[T]) -> None:
         with suppress(Closed):
             self._schedule(call.abandon)
 

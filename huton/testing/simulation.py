@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import attrs
 
@@ -52,8 +52,6 @@ from huton.testing.runtime.sockets import ProcessSockets, SocketTable
 from huton.testing.runtime.stdlib_patches import rng
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedLocalNode
-
-T = TypeVar("T")
 
 DEADLOCK_AFTER_NS: Final = 100 * SECOND
 """A run counts as deadlocked if no program has run for this long, and no timer, request or restart is pending."""
@@ -289,7 +287,7 @@ class UserProcess:
         node = SimulatedLocalNode(config, self.member, thread, self.simulation.requests, self.random)
         return SimulatedBackend(node)
 
-    def local(self, factory: Callable[[], T]) -> T:
+    def local[T](self, factory: Callable[[], T]) -> T:
         if factory not in self._locals:
             self._locals[factory] = factory()
         value: T = self._locals[factory]

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from huton.core.raft import events, messages
 from huton.core.raft.types import DATA_VERSION, EntryKind, Member, MemberRole, Role, Snapshot
@@ -18,10 +18,8 @@ ENTRIES_MAX: Final = 12
 TERM_MAX: Final = 12
 INPUTS_PER_SEED: Final = 400
 
-T = TypeVar("T")
 
-
-def _recent(random: Random, items: Sequence[T]) -> T:
+def _recent[T](random: Random, items: Sequence[T]) -> T:
     return items[-1] if random.random() < 0.8 else random.choice(items)
 
 

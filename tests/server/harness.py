@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import pytest
@@ -32,8 +32,6 @@ from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 __all__ = ["Servers", "in_thread", "open_servers", "read_until", "wait_until_only_client"]
-
-T = TypeVar("T")
 
 
 @attrs.frozen
@@ -114,7 +112,7 @@ async def open_servers(
         nursery.cancel_scope.cancel()
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Run a blocking client in a thread, so that the nodes keep running."""
     return await trio.to_thread.run_sync(function)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 import pytest
@@ -19,8 +19,6 @@ from huton._runtime.eventloop.env import Env, Offload
 from huton._runtime.node.system import system_env
 from huton._util.system.boot_clock import boot_clock_ns
 from huton.config import Config
-
-T = TypeVar("T")
 
 STEP_NS_MAX: Final = 30_000_000
 """The clock advances by at most this much between two readings. While a task sleeps, it is read twice as often."""
@@ -69,7 +67,7 @@ class SteadyClock:
         finally:
             self._sleepers -= 1
 
-    def run_write(self, write: Callable[[], T]) -> T:
+    def run_write[T](self, write: Callable[[], T]) -> T:
         """Call *write*, and slow the clock down if it stalls."""
         with self._lock:
             self._write_starts.append(started_at := self._source())
@@ -98,13 +96,13 @@ class _Offload:
     def may_run_inline(self) -> bool:
         return self.inner.may_run_inline
 
-    def run_timed(self, function: Callable[[], T]) -> T:
+    def run_timed[T](self, function: Callable[[], T]) -> T:
         return self.clock.run_write(lambda: self.inner.run_timed(function))
 
-    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+    def start[T](self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
         self.inner.start(function, on_done)
 
-    async def run_sync(self, function: Callable[[], T]) -> T:
+    async def run_sync[T](self, function: Callable[[], T]) -> T:
         return await self.inner.run_sync(function)
 
 

@@ -11,11 +11,10 @@ import inspect
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 __all__ = ["DEADLINE_S", "WaitTimeout", "asleep_at_least", "sleep_at_least", "until", "wait_until"]
 
-T = TypeVar("T")
 
 DEADLINE_S: Final = 120
 """No stall reaches this time, so a test that does has hung. Use it for every timeout that must not expire."""
@@ -27,7 +26,7 @@ class WaitTimeout(Exception):
     """A condition did not become true. The message has the status of each node, and the end of each agent's log."""
 
 
-def wait_until(condition: Callable[[], T], what: str | Callable[[], object] = "", *, ignoring: _Errors = ()) -> T:
+def wait_until[T](condition: Callable[[], T], what: str | Callable[[], object] = "", *, ignoring: _Errors = ()) -> T:
     """Call *condition* until it returns a true value, and return that value.
 
     Args:
@@ -49,7 +48,7 @@ def wait_until(condition: Callable[[], T], what: str | Callable[[], object] = ""
     raise _timeout(condition, what, outcome)
 
 
-async def until(
+async def until[T](
     condition: Callable[[], T | Awaitable[T]], what: str | Callable[[], object] = "", *, ignoring: _Errors = ()
 ) -> T:
     """Like ``wait_until``, on the clock of trio or asyncio. *condition* may be async."""

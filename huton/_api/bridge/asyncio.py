@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
 from huton._api.bridge.call_queue import CallQueue
@@ -38,8 +38,6 @@ __all__ = [
     "wait_started",
 ]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _queues: Final[WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue]] = WeakValueDictionary()
 """For each asyncio loop with pending calls, the queue through which the trio thread reports their completion."""
@@ -49,7 +47,7 @@ _starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment],
 )
 
 
-async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+async def call[**P, T](loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
     if type(loop) is TransactionLoop:
@@ -112,7 +110,7 @@ def current_task() -> asyncio.Task[Any]:  # Any: the task's result type
     return task
 
 
-async def iterate(loop: Loop, items: AsyncGenerator[T]) -> AsyncGenerator[T]:
+async def iterate[T](loop: Loop, items: AsyncGenerator[T]) -> AsyncGenerator[T]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -138,7 +136,7 @@ def await_on_asyncio(transaction: Transaction, loop: TransactionLoop) -> None:
     buffer = transaction._buffer
     locks: defaultdict[asyncio.AbstractEventLoop, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def query_at(query: Query[T], revision: int) -> T:
+    async def query_at[T](query: Query[T], revision: int) -> T:
         if (found := loop.try_query(query, revision)) is not DECLINED:
             return found
         return await call(loop.node_loop, await_query_at, cast("NodeBackend", buffer._backend), query, revision)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from huton._api.bridge import asyncio as from_asyncio
 from huton._api.bridge import trio_thread
@@ -26,10 +26,8 @@ from huton._util.system.imports import import_late
 from huton.config import DirectoryConfig
 from huton.errors import ConfigError, InvalidRequest, WrongProcess
 
-N = TypeVar("N")
 
-
-class AsyncNodeContext(BaseContext[N]):
+class AsyncNodeContext[N](BaseContext[N]):
     """The context manager that opens a node for asyncio.
 
     If the node fails, the body of the ``async with`` statement is cancelled, and the statement raises the node's error.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar, cast
+from typing import Final, cast
 
 import trio
 
@@ -15,9 +15,6 @@ from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._util.system.isolated_loop import is_isolated
 from huton.errors import WrongThread
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def borrow_loop(node: Node) -> NodeLoop:
@@ -70,10 +67,10 @@ class _BorrowedLoop(TrioLoop):
             )
         return super().new_waiter()
 
-    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_sync[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return function(*args, **kwargs) if self.guard.in_loop_thread else super().run_sync(function, *args, **kwargs)
 
-    def _start_call(self, call: LoopCall[T]) -> None:
+    def _start_call[T](self, call: LoopCall[T]) -> None:
         try:
             self.guard.check_usable()
             self._backend.start_soon(call.run)

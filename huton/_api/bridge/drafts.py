@@ -8,7 +8,7 @@ suits only huton's own functions, which have no other effects and make few reads
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import attrs
 
@@ -18,12 +18,10 @@ from huton._runtime.backend.interface import TransactionBackend
 from huton._runtime.backend.transactions.transaction_buffer import Steps
 from huton.core.kv.queries import Query, TransactionQuery
 
-T = TypeVar("T")
-
 # Any, throughout this module: the results of queries, and the transactions of ``huton.aio``, on a higher layer.
 
 
-async def change_in(transaction: Any, change: Callable[[Transaction], T]) -> T:
+async def change_in[T](transaction: Any, change: Callable[[Transaction], T]) -> T:
     """Apply *change* to a trio or asyncio *transaction* on a remote node. If this is cancelled, it writes nothing."""
     if not isinstance(transaction, Transaction):
         await_on_asyncio(transaction._inner, transaction._loop)
@@ -34,7 +32,7 @@ async def change_in(transaction: Any, change: Callable[[Transaction], T]) -> T:
     return outcome[0]
 
 
-def _run_drafts(parent: Transaction, change: Callable[[Transaction], T]) -> Steps[tuple[T] | Exception]:
+def _run_drafts[T](parent: Transaction, change: Callable[[Transaction], T]) -> Steps[tuple[T] | Exception]:
     """Return the error of *change* instead of raising it, which would pass for an interrupt of the transaction."""
     results: dict[Query[Any], Any] = {}
     while True:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, ParamSpec, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from huton._api.bridge.lifecycle import NodeRunner, open_runner
 from huton._api.bridge.trio_thread import Loop, LoopCall, ThreadWaiter, TrioLoop
@@ -31,9 +31,6 @@ from huton.errors import WrongProcess
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
 
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, View, ViewAccess)
 """The classes whose synchronous methods block for a round trip if the node is in another process.
@@ -143,7 +140,7 @@ class NodeAttachment:
         cls._lock = threading.Lock()
 
 
-def _identity(value: T) -> T:
+def _identity[T](value: T) -> T:
     return value
 
 
@@ -162,14 +159,14 @@ class NodeLoop:
         loop.guard.check_may_wait()
         return loop.new_waiter()
 
-    def submit(self, call: LoopCall[T]) -> LoopCall[T]:
+    def submit[T](self, call: LoopCall[T]) -> LoopCall[T]:
         """See ``TrioLoop.submit``. Every call except ``Bucket.get`` first waits for the node's background sets."""
         loop, writes = self._loop(), self.attachment.held_leases.write_behind
         if writes.sets and getattr(getattr(call.function, "func", None), "__func__", None) is not Bucket.get:
             call.wait_first(writes.wait_for_sets)
         return loop.submit(call)
 
-    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_sync[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run *function* in the trio thread, and wait for its result.
 
         There is one exception, for a node that runs in another process. The methods of its buckets, views and the node
@@ -189,7 +186,7 @@ class NodeLoop:
         if (loop := self.attachment.last_loop()) is not None:
             loop.call_soon(function)
 
-    def cancel(self, call: LoopCall[T]) -> None:
+    def cancel[T](self, call: LoopCall[T]) -> None:
         """Cancel *call* in the trio thread. In a forked child, this does not open a new connection."""
         if (loop := self.attachment.last_loop()) is not None:
             loop.cancel(call)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 import trio
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
     from huton._runtime.rpc.client import RpcClient
 
-
-T = TypeVar("T")
 
 Opener = Callable[[Config | ClientConfig, Env], AbstractAsyncContextManager[Node]]
 
@@ -182,13 +180,13 @@ class _ExitSafeOffload:
     def may_run_inline(self) -> bool:
         return self._offload.may_run_inline
 
-    def run_timed(self, function: Callable[[], T]) -> T:
+    def run_timed[T](self, function: Callable[[], T]) -> T:
         return self._offload.run_timed(function)
 
-    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+    def start[T](self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
         self._offload.start(partial(copy_context().run, function), on_done)
 
-    async def run_sync(self, function: Callable[[], T]) -> T:
+    async def run_sync[T](self, function: Callable[[], T]) -> T:
         started = False
 
         def run() -> T:

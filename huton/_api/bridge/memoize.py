@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from threading import current_thread
-from typing import TypeVar
 
 import attrs
 
@@ -12,8 +11,6 @@ from huton._api.bridge import asyncio, threads
 from huton._api.bridge.trio_thread import Loop
 from huton._api.bridge.write_behind import finish_at_exit
 from huton._api.memoize.decorator import AsyncRunner, BlockingRunner
-
-T = TypeVar("T")
 
 
 def runners(loop: Loop) -> tuple[BlockingRunner, AsyncRunner]:
@@ -34,7 +31,7 @@ class _ThreadRunner:
     def finish_at_exit(self) -> None:
         finish_at_exit(self.loop)
 
-    def run(self, function: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, function: Callable[[], Awaitable[T]]) -> T:
         return threads.call(self.loop, None, function)
 
 
@@ -51,7 +48,7 @@ class _TaskRunner:
     def finish_at_exit(self) -> None:
         finish_at_exit(self.loop)
 
-    async def run(self, function: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, function: Callable[[], Awaitable[T]]) -> T:
         return await asyncio.call(self.loop, function)
 
     async def checkpoint(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from huton._api.bridge.trio_thread import SIGNAL_POLL_S, Loop, ThreadWaiter, run_in_task, timeout_error
 from huton._api.bucket import Bucket
@@ -28,8 +28,6 @@ from huton.errors import OutcomeUnknown
 if TYPE_CHECKING:
     from huton._runtime.rpc.thread_writes import ThreadWriter
 
-
-T = TypeVar("T")
 
 # Any, throughout this module: the methods have different owners and signatures.
 
@@ -149,7 +147,7 @@ class _BlockingBackend:
         self._in_task(partial(self._backend.request_version, version))
         self.data_version = self._backend.data_version
 
-    async def query(self, query: Query[T]) -> T:
+    async def query[T](self, query: Query[T]) -> T:
         return self._in_task(partial(self._backend.query, query))
 
     async def submit(self, command: CommandSource) -> bytes:
@@ -212,6 +210,6 @@ class _BlockingBackend:
             raise timeout_error(self._timeout)
         return min(wait_s, remaining_s)
 
-    def _in_task(self, function: Callable[[], Awaitable[T]]) -> T:
+    def _in_task[T](self, function: Callable[[], Awaitable[T]]) -> T:
         remaining_s = None if self._deadline is None else max(self._deadline - _now_s(), 0)
         return run_in_task(self._loop, function, self._timeout, remaining_s)

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Self, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 from huton._api.bridge import asyncio as asyncio_bridge
 from huton._api.bridge.trio_thread import SIGNAL_POLL_S, run_in_task
@@ -53,13 +53,12 @@ __all__ = [
     "peek",
 ]
 
-T = TypeVar("T")
 
 KEYS_MAX: Final = 100
 BYTES_MAX: Final = 32 << 10
 """The most keys that one transaction reads, and writes, and its most bytes in all. Its command carries the values."""
 
-LeaseHolder: TypeAlias = Callable[[Proposal], tuple[bool, Exception | None]]
+type LeaseHolder = Callable[[Proposal], tuple[bool, Exception | None]]
 """Has the process that holds a job commit the proposal that ends it. Returns its ``is_committed`` and ``error``."""
 
 # Any, throughout this module: the nodes of ``huton.sync`` and ``huton.aio``, which are on a higher layer.
@@ -150,7 +149,7 @@ class SpeculativeTransaction:
         self._proposal: Proposal
         self._queue: QueueOptions
 
-    def run(self, function: Callable[[Self], T]) -> T:
+    def run[T](self, function: Callable[[Self], T]) -> T:
         """Call *function* with this object, and return its result. That is valid only if the commit succeeds.
 
         Raises:

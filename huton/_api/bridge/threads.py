@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
 from threading import current_thread
-from typing import TYPE_CHECKING, ParamSpec, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from huton._api.arguments import Seconds, check_timeout
 from huton._api.bridge.forks import NodeLoop
@@ -27,11 +27,8 @@ if TYPE_CHECKING:
 
 __all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "join", "leadership_terms"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def call(
+def call[**P, T](
     loop: Loop, timeout: Seconds | None, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
@@ -57,7 +54,7 @@ def call(
     return run_in_task(loop, partial(function, *args, **kwargs), timeout, timeout)
 
 
-def iterate(loop: Loop, items: AsyncGenerator[T]) -> Generator[T]:
+def iterate[T](loop: Loop, items: AsyncGenerator[T]) -> Generator[T]:
     """Iterate over *items* in the trio thread *loop*. The generator must never yield None."""
     iteration = GeneratorProxy(items)
     try:
@@ -85,9 +82,6 @@ class _SyncLock(Protocol):
     def acquire(self) -> bool: ...
 
     def release(self) -> None: ...
-
-
-L = TypeVar("L", bound=_SyncLock)
 
 
 class ThreadBlock(LockBlock):
@@ -126,7 +120,7 @@ def exit_lock_block(lock: Lock, error: BaseException | None) -> bool:
     return isinstance(block, ThreadBlock) and block.exit_block(error)
 
 
-def leadership_terms(make_lock: Callable[[], L]) -> Generator[L]:
+def leadership_terms[L: _SyncLock](make_lock: Callable[[], L]) -> Generator[L]:
     """Repeatedly create a lock with *make_lock*, acquire it, yield it and release it."""
     while True:
         lock = make_lock()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from huton._api.bridge.forks import PINNED_MESSAGE, pin_to_process
 from huton._api.bridge.trio_thread import Loop, run_in_task, timeout_error
@@ -19,9 +19,6 @@ from huton._runtime.backend.transactions.transaction_buffer import TransactionBu
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.queries import Query
 from huton.errors import Conflict, HutonError, InvalidRequest, WrongProcess
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # Any, throughout this module: the backend of a real, a simulated or an unpickled node.
 
@@ -51,7 +48,7 @@ class TransactionLoop:
         self._is_running = self._was_interrupted = False
         transaction._buffer.reader = self
 
-    def run_sync(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_sync[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call *function*, which uses the transaction's buffer. It must raise only huton's errors."""
         if not self._guard.is_open:  # This comes first, because a fork may have copied a held lock.
             self.check_usable()
@@ -66,7 +63,7 @@ class TransactionLoop:
             self._is_running = False
             return result
 
-    def run_blocking(self, timeout: float | None, call: Callable[[], Awaitable[T]]) -> T:
+    def run_blocking[T](self, timeout: float | None, call: Callable[[], Awaitable[T]]) -> T:
         """Run *call*, a method of a ``BlockingTransaction``'s bucket, whose coroutine never suspends."""
         if timeout is None:
             try:
@@ -113,13 +110,13 @@ class TransactionLoop:
 
     # ------------------------------------------------------------------ queries
 
-    def try_query(self, query: Query[T], revision: int) -> T | Declined:
+    def try_query[T](self, query: Query[T], revision: int) -> T | Declined:
         """Return the result of *query* if a direct read can provide it."""
         backend = self._backend
         result: T | Declined = backend.try_query(query, revision) if backend.has_direct_queries else DECLINED
         return result
 
-    def query_at(self, query: Query[T], revision: int) -> T:
+    def query_at[T](self, query: Query[T], revision: int) -> T:
         """Answer a query of the running call; see ``TransactionReader.query_at``."""
         try:
             return self._ask(query, revision)
@@ -129,7 +126,7 @@ class TransactionLoop:
             self._is_running = False  # A call may be abandoned at any of its queries.
             raise
 
-    def _ask(self, query: Query[T], revision: int) -> T:
+    def _ask[T](self, query: Query[T], revision: int) -> T:
         backend: NodeBackend = self._backend
         if backend.is_remote and self._timeout is None:
             return backend.query_at(query, revision)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import attrs
 
@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 
 
-T = TypeVar("T")
-
 ELEMENT_POSITIONS: Final = {
     **dict.fromkeys(b"HDEL HEXISTS HGET HMGET SADD SISMEMBER SREM ZREM ZSCORE".split(), slice(1, None)),
     **dict.fromkeys(b"HINCRBY HSET HSETNX".split(), slice(1, None, 2)),
@@ -53,7 +51,7 @@ ELEMENT_POSITIONS: Final = {
 """The commands that depend on or change only the elements that they name, and where a ``Command`` has those names."""
 
 
-def _call_directly(function: Callable[..., T], *args: object) -> T:
+def _call_directly[T](function: Callable[..., T], *args: object) -> T:
     return function(*args)
 
 
@@ -93,7 +91,7 @@ class AsyncAccess:
     async def take(self, pop: Pop, *, holding: FencingToken | None) -> Element:
         return await self.pop(pop, timeout=0, holding=holding)
 
-    def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
+    def iterate[T](self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
         return AsyncElementIterator(self.read, pager, decode)
 
     def _checked_backend(self) -> Backend:
@@ -192,7 +190,7 @@ class BlockingAccess:
                 return element
             result = self.run(timeout, *call)
 
-    def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
+    def iterate[T](self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
         return ElementIterator(partial(self.read, timeout=timeout), pager, decode)
 
 
@@ -214,7 +212,7 @@ class ViewAccess:
     def _query(self, command: Command) -> Any:
         return self.reader.query_local(self.target.query(command))
 
-    def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> Iterator[T]:
+    def iterate[T](self, pager: Pager, decode: Callable[[Any], T]) -> Iterator[T]:
         return ElementIterator(self.read, pager, decode)
 
 

@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from math import isnan
-from typing import Any, Final, Literal, SupportsFloat, TypeVar
+from typing import Any, Final, Literal, SupportsFloat
 
 from huton._api.arguments import Seconds
 from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, KEYS_MAX, check_integer, describe_value, to_builtin
 from huton.errors import InvalidRequest
-
-T = TypeVar("T")
 
 Command = tuple[bytes, ...]
 """The name of a Redis command, and the arguments that follow its key."""
@@ -27,7 +25,7 @@ def batch(name: bytes, words: Iterable[bytes]) -> list[Command]:
     return [command] if len(command) > 1 else []
 
 
-def element_words(elements: Iterable[T], encode: Callable[[T], bytes]) -> list[bytes]:
+def element_words[T](elements: Iterable[T], encode: Callable[[T], bytes]) -> list[bytes]:
     """Encode each of *elements*.
 
     Raises:
@@ -45,7 +43,7 @@ def pair_list(items: Mapping[Any, Any] | Iterable[tuple[Any, Any]]) -> list[tupl
     return pairs
 
 
-def _limited_list(items: Iterable[T], expected: str) -> list[T]:
+def _limited_list[T](items: Iterable[T], expected: str) -> list[T]:
     if isinstance(items, (str, bytes)) or not isinstance(items, Iterable):
         raise InvalidRequest(f"expected {expected}, got {describe_value(to_builtin(items))}")
     found = list(islice(items, KEYS_MAX + 1))  # An iterator may be infinite.

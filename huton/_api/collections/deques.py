@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from huton._api.arguments import Seconds
 from huton._api.codecs import Coder
@@ -21,12 +21,10 @@ from huton.core.kv.limits import check_integer
 from huton.core.kv.redis.replies import INVALID_ARGUMENT
 from huton.errors import CommandFailed
 
-V = TypeVar("V")
-
 
 @public("huton")
 @protected_methods
-class StoredDeque(Handle[V, Any]):
+class StoredDeque[V](Handle[V, Any]):
     """A double-ended queue that is stored in one key: a Redis list. Returned by ``Bucket.as_deque``.
 
     Elements use the bucket's codec. Indexes count from the left, or from the right if they are negative, and access by

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import attrs
 
@@ -17,8 +17,6 @@ from huton._api.collections.arguments import Command, score_word
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.errors import CommandFailed
-
-T = TypeVar("T")
 
 PAGE_ELEMENTS: int = 1_000
 """The most elements in a page. If they do not fit in one reply, the iterator continues with shorter pages."""
@@ -114,7 +112,7 @@ def score_pager(low: float, high: float, *, reverse: bool) -> ScorePager:
     return ScorePager(bounds[reverse], bounds[not reverse], reverse)
 
 
-class _Position(Generic[T]):
+class _Position[T]:
     """The rest of the current page, and the pager for the next page, if there is one."""
 
     def __init__(self, pager: Pager, decode: Callable[[Any], T]) -> None:
@@ -135,7 +133,7 @@ class _Position(Generic[T]):
         self._size = max(PAGE_ELEMENTS_MIN, size // 8)
 
 
-class ElementIterator(_Position[T], Iterator[T]):
+class ElementIterator[T](_Position[T], Iterator[T]):
     """Yields ``decode(element)`` for each element from the position *pager* onward. *read* runs a command."""
 
     def __init__(self, read: Callable[[Command], Any], pager: Pager, decode: Callable[[Any], T]) -> None:
@@ -155,7 +153,7 @@ class ElementIterator(_Position[T], Iterator[T]):
 
 
 @protected_methods
-class AsyncElementIterator(_Position[T], AsyncIterator[T]):
+class AsyncElementIterator[T](_Position[T], AsyncIterator[T]):
     """Like ``ElementIterator``, but asynchronous. It yields to other tasks once per page."""
 
     def __init__(self, read: Callable[[Command], Awaitable[Any]], pager: Pager, decode: Callable[[Any], T]) -> None:

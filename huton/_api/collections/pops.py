@@ -9,7 +9,7 @@ removes exactly the member that it has decoded.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -21,10 +21,10 @@ from huton.errors import InvalidRequest
 
 # Any, throughout this module: replies, decoded elements, and the ``AsyncAccess``, which imports this module.
 
-Element: TypeAlias = list[Any]
+type Element = list[Any]
 """What a pop returns: nothing, an element, or a member and its score."""
 
-PopSteps: TypeAlias = Generator[tuple[Any, ...], Any, Element]
+type PopSteps = Generator[tuple[Any, ...], Any, Element]
 """Yields the async methods to call in the node's event loop, each with its arguments, and receives their results."""
 
 SHOWN_BYTES_MAX: Final = 2_000

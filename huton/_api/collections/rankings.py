@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from huton._api.arguments import Seconds, check_flag
 from huton._api.codecs import Coder
@@ -20,12 +20,10 @@ from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.core.kv.limits import INTEGER_MAX, check_integer, check_limit
 
-V = TypeVar("V")
-
 
 @public("huton")
 @protected_methods
-class StoredRanking(Handle[V, Any]):
+class StoredRanking[V](Handle[V, Any]):
     """Members that are ordered by score and stored in one key: a Redis sorted set. Returned by ``Bucket.as_ranking``.
 
     Members are encoded and compared as in ``StoredSet``. Members with equal scores are in the byte order of their

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from huton._api.codecs import Coder
 from huton._api.collections.access import AsyncAccess
@@ -14,11 +14,9 @@ from huton._api.collections.pops import Pop
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 
-V = TypeVar("V")
-
 
 @public("huton")
-class StoredSet(Handle[V, Any]):
+class StoredSet[V](Handle[V, Any]):
     """A set that is stored in one key: a Redis set. Returned by ``Bucket.as_set``.
 
     Members use the bucket's codec, and are equal if their encodings are. So ``1`` and ``1.0`` are two members in JSON,

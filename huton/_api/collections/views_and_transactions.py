@@ -168,7 +168,7 @@ class TransactionDict(DictView[V, K]):
 
 
 @public("huton")
-class SetView(Handle[V, Any]):
+class SetView[V](Handle[V, Any]):
     """The reads of a ``StoredSet`` in a view, without await. Returned by ``BucketView.as_set``."""
 
     def __init__(self, access: ViewAccess, coder: Coder[V, Any]) -> None:
@@ -198,7 +198,7 @@ class SetView(Handle[V, Any]):
 
 
 @public("huton")
-class TransactionSet(SetView[V]):
+class TransactionSet[V](SetView[V]):
     """A ``StoredSet`` in a transaction. It also has the reads of ``SetView``.
 
     Returned by ``TransactionBucket.as_set``.
@@ -244,7 +244,7 @@ class TransactionSet(SetView[V]):
 
 @public("huton")
 @protected_methods
-class DequeView(Handle[V, Any]):
+class DequeView[V](Handle[V, Any]):
     """The reads of a ``StoredDeque`` in a view, without await. Returned by ``BucketView.as_deque``."""
 
     def __init__(self, access: ViewAccess, coder: Coder[V, Any]) -> None:
@@ -315,7 +315,7 @@ class DequeView(Handle[V, Any]):
 
 @public("huton")
 @protected_methods
-class TransactionDeque(DequeView[V]):
+class TransactionDeque[V](DequeView[V]):
     """A ``StoredDeque`` in a transaction. It also has the reads of ``DequeView``.
 
     Returned by ``TransactionBucket.as_deque``.
@@ -387,7 +387,7 @@ class TransactionDeque(DequeView[V]):
 
 @public("huton")
 @protected_methods
-class RankingView(Handle[V, Any]):
+class RankingView[V](Handle[V, Any]):
     """The reads of a ``StoredRanking`` in a view, without await. Returned by ``BucketView.as_ranking``."""
 
     def __init__(self, access: ViewAccess, coder: Coder[V, Any]) -> None:
@@ -462,7 +462,7 @@ class RankingView(Handle[V, Any]):
 
 @public("huton")
 @protected_methods
-class TransactionRanking(RankingView[V]):
+class TransactionRanking[V](RankingView[V]):
     """A ``StoredRanking`` in a transaction. It also has the reads of ``RankingView``.
 
     Returned by ``TransactionBucket.as_ranking``.

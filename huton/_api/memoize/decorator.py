@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import partial, update_wrapper
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, Final, Protocol, Self, cast, overload
 
 import attrs
 import trio
@@ -26,11 +26,6 @@ from huton._util.public import public
 from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
-
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-T = TypeVar("T")
-R_co = TypeVar("R_co", covariant=True)
 
 log: Final = get_logger("huton.memoize")
 
@@ -49,7 +44,7 @@ _MISS: Final = _Miss.MISS
 
 
 @public("huton")
-class Memoized(Protocol[P, R_co]):
+class Memoized[**P, R_co](Protocol):
     """A plain function that was decorated with ``Bucket.memoize``. ``__wrapped__`` is the original function.
 
     A result's key is the function's name, a colon and a digest, and is the same in every process. These arguments have
@@ -107,7 +102,7 @@ class Memoized(Protocol[P, R_co]):
     def __get__(self, instance: None, owner: type, /) -> Self: ...
 
     @overload
-    def __get__(self: Memoized[Concatenate[Any, Q], T], instance: object, owner: type, /) -> Memoized[Q, T]: ...
+    def __get__[**Q, T](self: Memoized[Concatenate[Any, Q], T], instance: object, owner: type, /) -> Memoized[Q, T]: ...
 
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Delete the result for these arguments. A call that is computing it right now does not store its result.
@@ -135,7 +130,7 @@ class Memoized(Protocol[P, R_co]):
 
 
 @public("huton")
-class AsyncMemoized(Protocol[P, R_co]):
+class AsyncMemoized[**P, R_co](Protocol):
     """An async function that was decorated with ``Bucket.memoize``. Like ``Memoized``, but invalidation is async."""
 
     __name__: str
@@ -149,7 +144,7 @@ class AsyncMemoized(Protocol[P, R_co]):
     def __get__(self, instance: None, owner: type, /) -> Self: ...
 
     @overload
-    def __get__(
+    def __get__[**Q, T](
         self: AsyncMemoized[Concatenate[Any, Q], T], instance: object, owner: type, /
     ) -> AsyncMemoized[Q, T]: ...
 
@@ -183,13 +178,13 @@ class _Runner(Protocol):
 class BlockingRunner(_Runner, Protocol):
     """How a plain function reaches the node's event loop."""
 
-    def run(self, function: Callable[[], Awaitable[T]]) -> T: ...
+    def run[T](self, function: Callable[[], Awaitable[T]]) -> T: ...
 
 
 class AsyncRunner(_Runner, Protocol):
     """How an async function reaches the node's event loop."""
 
-    async def run(self, function: Callable[[], Awaitable[T]]) -> T: ...
+    async def run[T](self, function: Callable[[], Awaitable[T]]) -> T: ...
 
     async def checkpoint(self) -> None: ...
 
@@ -215,7 +210,7 @@ class _TrioRunner:
     def finish_at_exit(self) -> None:
         """Do nothing: a trio program closes its node, which waits."""
 
-    async def run(self, function: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, function: Callable[[], Awaitable[T]]) -> T:
         return await function()
 
 
@@ -240,10 +235,10 @@ class Memoizer:
             raise InvalidRequest(f"key is {describe_value(self._key)}: expected a function; did you mean name=?")
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> AsyncMemoized[P, T]: ...  # type: ignore[overload-overlap]
+    def __call__[**P, T](self, function: Callable[P, Coroutine[Any, Any, T]]) -> AsyncMemoized[P, T]: ...  # type: ignore[overload-overlap]
 
     @overload
-    def __call__(self, function: Callable[P, T]) -> Memoized[P, T]: ...
+    def __call__[**P, T](self, function: Callable[P, T]) -> Memoized[P, T]: ...
 
     def __call__(self, function: Callable[..., Any]) -> object:
         if isinstance(function, staticmethod) or not callable(cast("object", function)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Literal
 from weakref import ref
 
 import trio
@@ -26,8 +26,6 @@ from huton.core.kv.limits import describe_value
 from huton.core.kv.queues.commands import Settlement
 from huton.errors import InvalidRequest, OutcomeUnknown
 
-V = TypeVar("V")
-
 Action = Literal["ack", "retry", "fail", "release"]
 
 IN_DOUBT_REASON: Final = "the transaction that finishes the job had an unknown outcome"
@@ -38,7 +36,7 @@ _UNDECODED: Final[Any] = object()
 @public("huton")
 @guard_exit
 @protected_methods
-class Job(Generic[V]):
+class Job[V]:
     """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
 
     Process it in an ``async with`` block. A normal end acknowledges the job. An exception counts as a failed try, and

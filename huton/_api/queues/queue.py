@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from huton._api.arguments import Seconds, check_flag, check_timeout
 from huton._api.bypass import current_scope, refuse_bypass
@@ -34,16 +34,13 @@ from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.results import DeleteResult, JobsResult, PutResult
 from huton.errors import StorageFull
 
-V = TypeVar("V")
-T = TypeVar("T")
-
 _Put = tuple[PutJobs, Lease | None]
 """A put, and the lease of the job that makes it, if any."""
 
 
 @public("huton")
 @protected_methods
-class Queue(Generic[V]):
+class Queue[V]:
     """A durable queue of jobs, each of which one worker in the cluster holds at a time. Returned by ``Node.queue``.
 
     A job is delivered at least once. It stays in the queue until a worker acknowledges it, or until it has used all its
@@ -331,7 +328,7 @@ class Queue(Generic[V]):
 
 
 @protected_methods
-class JobIterator(Generic[T]):
+class JobIterator[T]:
     """Calls *take* until it returns None. Unlike a generator, it needs no cleanup and survives a cancelled step."""
 
     def __init__(self, take: Callable[[], Awaitable[T | None]]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 
 import attrs
 
@@ -11,14 +11,12 @@ from huton._api.queues.arguments import decode_name
 from huton._util.public import public
 from huton.core.kv.queues.reads import JobInfo
 
-V = TypeVar("V")
-
 JobState = Literal["ready", "delayed", "leased", "dead"]
 
 
 @public("huton")
 @attrs.frozen
-class JobStatus(Generic[V]):
+class JobStatus[V]:
     """A job in a queue, at the time of the read. Returned by ``Queue.get`` and ``Queue.dead``.
 
     Attributes:
@@ -50,7 +48,7 @@ class JobStatus(Generic[V]):
         return self._coder.decode(b"job %d" % self.id, self.data)
 
 
-def job_status(job: JobInfo, coder: Coder[V, Any]) -> JobStatus[V]:
+def job_status[V](job: JobInfo, coder: Coder[V, Any]) -> JobStatus[V]:
     """Return the public form of *job*."""
     state, key = cast("JobState", job.state), decode_name(job.key) or None
     return JobStatus(job.id, state, job.value, key, job.priority, job.attempts, job.tries, job.reason, job.age, coder)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from huton._api.arguments import Seconds
 from huton._api.queues.arguments import QueueOptions, decode_name
@@ -11,11 +10,9 @@ from huton._runtime.backend.transactions.transaction_buffer import TransactionBu
 from huton._util.public import public
 from huton.core.kv.queues.commands import PutJobs
 
-V = TypeVar("V")
-
 
 @public("huton")
-class TransactionQueue(Generic[V]):
+class TransactionQueue[V]:
     """A queue within a transaction. Its jobs are added if and when the transaction commits, and get their ids then."""
 
     def __init__(self, buffer: TransactionBuffer, options: QueueOptions) -> None:

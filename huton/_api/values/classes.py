@@ -11,7 +11,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from inspect import getattr_static
 from pathlib import PurePath
-from typing import Any, Final, TypeVar, get_args, get_origin, is_typeddict
+from typing import Any, Final, get_args, get_origin, is_typeddict
 
 import attrs
 import msgspec
@@ -20,8 +20,6 @@ from huton._api.values.pydantic_models import is_model, resolved_fields
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
 from huton._util.system.annotations import attribute_types, lazy_type
-
-T = TypeVar("T")
 
 CLASSES_MAX: Final = 1024
 """For how many classes the fields are cached. The least recently used one is dropped."""
@@ -32,7 +30,7 @@ _HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 # Any, throughout this module: the application's values and classes, and type expressions.
 
 
-def _cached(function: Callable[[Any], T]) -> Callable[[Any], T]:
+def _cached[T](function: Callable[[Any], T]) -> Callable[[Any], T]:
     """Like ``lru_cache``, whose declaration makes mypy doubt that a class is hashable."""
     return lru_cache(CLASSES_MAX)(function)
 

@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -28,8 +28,6 @@ from huton.core.kv.values.pops import Popped, PutBack, find_popped, parse_blocki
 from huton.core.replica import Overtaken
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import HutonError, NoLeader, Overloaded, StorageFull
-
-T = TypeVar("T")
 
 GRACE_S: Final = 5.0
 """How long a call still waits, after its timeout or a long command, for the outcome of a pop that it has submitted."""
@@ -78,7 +76,7 @@ async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...]
     return None
 
 
-async def try_briefly(read: Callable[[], Awaitable[T]]) -> T | None:
+async def try_briefly[T](read: Callable[[], Awaitable[T]]) -> T | None:
     """Return the result of *read*, or None if the node does not serve it within ``PEEK_S``."""
     with trio.move_on_after(PEEK_S), suppress(NoLeader, Overloaded):
         return await read()

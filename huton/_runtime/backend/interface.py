@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from math import inf
 from random import Random  # noqa: TID251  # used only as a type
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from huton._runtime.backend.submit import WriteBackend
 from huton._util.declined import Declined
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from huton.core.statemachine import StateReader
 
 
-R = TypeVar("R")
-
 NAMES_MAX: Final = 1_000
 """The maximum number of channels, and of patterns, in one subscription."""
 
@@ -49,7 +47,7 @@ MessagePosition = tuple[int, int]
 class Reader(Protocol):
     """A source of data that can be queried without await: a node's local copy, a view or a transaction."""
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         """Evaluate *query* without contacting the leader, and return its result, which may be stale."""
         ...
 
@@ -57,7 +55,7 @@ class Reader(Protocol):
 class TransactionReader(Protocol):
     """Answers the queries of a transaction's plain calls."""
 
-    def query_at(self, query: Query[R], revision: int) -> R:
+    def query_at[R](self, query: Query[R], revision: int) -> R:
         """Evaluate *query* without await, on a state that includes all writes up to *revision*.
 
         The caller must have obtained *revision* from an earlier query.
@@ -71,7 +69,7 @@ class TransactionBackend(WriteBackend, TransactionReader, Protocol):
     To execute a command, pass this object to ``huton._runtime.backend.submit.submit``.
     """
 
-    def query(self, query: Query[R], min_revision: int | None = None) -> Awaitable[R]:
+    def query[R](self, query: Query[R], min_revision: int | None = None) -> Awaitable[R]:
         """Evaluate *query* linearizably, and return its result.
 
         If *min_revision* is given, the query may instead read any state at that revision or later.
@@ -259,7 +257,7 @@ class Snapshot(Reader, Protocol):
     revision: int
     is_remote: bool
 
-    def try_current(self, query: Query[R]) -> R | Declined:
+    def try_current[R](self, query: Query[R]) -> R | Declined:
         """If the snapshot is open, try a direct read of the node's state at ``revision`` or later. Thread-safe."""
         ...
 
@@ -341,6 +339,6 @@ class Cursor(Protocol):
         ...
 
 
-async def await_query_at(backend: NodeBackend, query: Query[R], revision: int) -> R:
+async def await_query_at[R](backend: NodeBackend, query: Query[R], revision: int) -> R:
     """Like ``TransactionReader.query_at``, for a task in the node's event loop."""
     return await backend.query(query, revision) if backend.is_remote else backend.query_at(query, revision)

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._runtime.backend.submit import WriteBackend, submit_transaction
 from huton.core.kv.commands import Increment, IncrementWithTtl, OnlyIf, TransactionCommand
 from huton.core.kv.conditions import AtRevision
 from huton.errors import CompareFailed, RemoteError
-
-A = TypeVar("A")
 
 
 def check_presence(only_if: OnlyIf | None, *, exists: bool) -> None:
@@ -19,7 +15,7 @@ def check_presence(only_if: OnlyIf | None, *, exists: bool) -> None:
         raise CompareFailed("the key exists already" if exists else "the key does not exist")
 
 
-async def submit_if(
+async def submit_if[A](
     backend: WriteBackend,
     command: Increment | IncrementWithTtl,
     expected: type[A],

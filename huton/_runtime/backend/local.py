@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -47,8 +47,6 @@ from huton.core.kv.limits import check_revision
 from huton.core.kv.queries import FindQuery, PageQuery, Query, ReadContext, ReadPoint
 from huton.core.statemachine import StateReader
 from huton.errors import Fenced, NoLeader, Overloaded
-
-R = TypeVar("R")
 
 
 class InProcessBackend(ReplicaBackend, ABC):
@@ -114,7 +112,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         cluster_id = self._node.cluster_id
         return None if cluster_id is None else cluster_id.hex()
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         started_at = self.clock.now()
         result = await super().query(query, min_revision)
         if min_revision is None:
@@ -210,7 +208,7 @@ class LocalBackend(InProcessBackend):
         self.try_get = node.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
         self.try_query: Final = node.direct_reads.try_query
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
         is_short_scan = type(query) is FindQuery or (type(query) is PageQuery and query.limit is not None)
         result = self.try_query(query, since, may_scan=is_short_scan and self.guard.in_loop_thread)
@@ -293,11 +291,11 @@ class _LocalSnapshot:
         assert self._snapshot is not None, "the snapshot was opened"
         return self._snapshot.state()
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         assert self._snapshot is not None, "the snapshot was opened"
         return query.evaluate(ReadContext(self._snapshot.state(), self._snapshot.cluster_time))
 
-    def try_current(self, query: Query[R]) -> R | Declined:
+    def try_current[R](self, query: Query[R]) -> R | Declined:
         if self._snapshot is None or not self._snapshot.is_open or not isinstance(self._backend, LocalBackend):
             return DECLINED
         return self._backend.try_query(query, self.revision)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from huton._runtime.backend.submit import VALUES_BYTES_MAX, WatchBackend, linearizable_state
 from huton._runtime.backend.waiting.message_cursor import MessageCursor
@@ -17,8 +17,6 @@ from huton.core.kv.queries import Query, ReadContext
 from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.changed_keys import changed_keys
 from huton.core.statemachine import StateReader
-
-R = TypeVar("R")
 
 
 class LocalReplica(WatchBackend, Protocol):
@@ -68,7 +66,7 @@ class ReplicaBackend:
     def request_version(self, version: int) -> Awaitable[object]:
         return self.replica.request_version(version)
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         replica = self.replica
         if min_revision is not None and replica.revision >= check_revision(min_revision):
             await replica.checkpoint()
@@ -79,15 +77,15 @@ class ReplicaBackend:
             return self._evaluate(query, state)
         return await self._runner.read(replica.state, partial(self._evaluate, query))
 
-    def _evaluate(self, query: Query[R], state: StateReader) -> R:
+    def _evaluate[R](self, query: Query[R], state: StateReader) -> R:
         replica = self.replica
         return query.evaluate(ReadContext(state, replica.cluster_time, replica.revision, None, VALUES_BYTES_MAX))
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         state = self._single_key_reader() if query.single_key else self.replica.state()
         return query.evaluate(ReadContext(state, self.replica.cluster_time, 0, None, VALUES_BYTES_MAX))
 
-    def query_at(self, query: Query[R], revision: int) -> R:
+    def query_at[R](self, query: Query[R], revision: int) -> R:
         replica = self.replica
         state = replica.state()  # A replica's revision never decreases, so this state is recent enough.
         changes = partial(changed_keys, replica.change_history, state)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, cast
+from typing import cast
 
 import attrs
 
@@ -13,10 +13,8 @@ from huton.core.access.policy import Permissions, Role
 from huton.core.kv.commands import decode_command
 from huton.core.replica import CommandSource
 
-B = TypeVar("B", bound=ReadWriteBackend)
 
-
-def restrict_backend(backend: B, get_permissions: Callable[[], Permissions]) -> B:
+def restrict_backend[B: ReadWriteBackend](backend: B, get_permissions: Callable[[], Permissions]) -> B:
     """Return a proxy for *backend* that refuses any command that touches a bucket or a lock of another client.
 
     The servers check a request's role and its first bucket beforehand. The proxy finds the other buckets and the locks

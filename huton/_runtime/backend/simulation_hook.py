@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 if TYPE_CHECKING:
     from huton._runtime.backend.local import InProcessBackend
     from huton.config import Config
-
-
-T = TypeVar("T")
 
 
 class ErrorWatcher(Protocol):
@@ -45,7 +42,7 @@ class SimulationHook(Protocol):
         """Return the backend of this process's simulated node, or raise an error if *config* cannot be simulated."""
         ...
 
-    def local(self, factory: Callable[[], T]) -> T:
+    def local[T](self, factory: Callable[[], T]) -> T:
         """Return this process's result of *factory*. The first call for each *factory* creates it."""
         ...
 
@@ -58,7 +55,7 @@ simulated_process: Final[ContextVar[SimulationHook | None]] = ContextVar("simula
 """The simulated process in which the current code runs; None outside a simulation."""
 
 
-def process_local(factory: Callable[[], T]) -> Callable[[], T]:
+def process_local[T](factory: Callable[[], T]) -> Callable[[], T]:
     """Return a function that returns the calling process's own result of *factory*.
 
     Simulated processes share huton's modules, so a module must keep its open nodes in such an object.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._util.pacing import pace
@@ -44,8 +44,6 @@ from huton.core.replica import CommandSource, Overtaken
 from huton.core.replica.watchers import Watcher, Watchers
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, NotUpgraded, RemoteError, command_failed
-
-A = TypeVar("A", bound=CommandResult)
 
 READ_UNITS: Final = 4
 """The work of reading one key, in the units of ``pace``."""
@@ -152,7 +150,9 @@ class WatchBackend(ReadWriteBackend, Protocol):
         ...
 
 
-async def submit(backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken | None = None) -> A:
+async def submit[A: CommandResult](
+    backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken | None = None
+) -> A:
     """Execute the validated *command*, and return its result, which has the type *expected*.
 
     If the node already belongs to a cluster, the command is submitted before this call first yields to other tasks.
@@ -208,7 +208,9 @@ async def prefer_version(backend: WriteBackend, version: int) -> None:
         await require_version(backend, version)
 
 
-async def _submit_fenced(backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken) -> A:
+async def _submit_fenced[A: CommandResult](
+    backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken
+) -> A:
     assert isinstance(command, Operation), "only bucket commands can be fenced"
     condition = fencing_condition(holding)
     result = await submit_transaction(backend, TransactionCommand((condition,), (command,)))

@@ -6,7 +6,7 @@ import errno
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,8 +19,6 @@ from huton._runtime.node.driver import ReplicaDriver
 from huton._util.system.files import free_disk_bytes
 from huton.config import Config
 from huton.core.storage.interface import SnapshotReader
-
-T = TypeVar("T")
 
 
 class NodeShipperHost:
@@ -41,7 +39,7 @@ class NodeShipperHost:
     async def sleep(self, duration_ns: int) -> None:
         await self._env.clock.sleep_until(self.now() + duration_ns)
 
-    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+    async def run_blocking[T](self, function: Callable[[Callable[[], object]], T]) -> T:
         return await self._env.offload.run_sync(partial(function, yield_gil))
 
     @asynccontextmanager

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from threading import Lock  # noqa: TID251  # orders the cleanup after an abandoned operation
 from time import gmtime, strftime  # noqa: TID251  # only formats a given time
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import trio
@@ -32,8 +32,6 @@ from huton.config import Config
 from huton.core.archive.formats import compression_level
 from huton.core.kv.backup import BackupReader
 from huton.errors import CorruptRecord, StorageError
-
-T = TypeVar("T")
 
 STALL_S: float = 30.0
 """A backup fails if one disk operation takes longer than this."""
@@ -149,7 +147,7 @@ class BackupDirectory:
 
         return await self._run(check)
 
-    async def _run(self, operation: Callable[[], T], verified_bytes: int = 0) -> T:
+    async def _run[T](self, operation: Callable[[], T], verified_bytes: int = 0) -> T:
         return await run_on_disk(operation, self._one_thread, verified_bytes)
 
 
@@ -158,7 +156,7 @@ def staging_directory(config: Config) -> BackupDirectory:
     return BackupDirectory(config, "staged", config.data_dir.absolute() / SNAPSHOTS_DIRECTORY)
 
 
-async def run_on_disk(operation: Callable[[], T], threads: trio.CapacityLimiter, verified_bytes: int = 0) -> T:
+async def run_on_disk[T](operation: Callable[[], T], threads: trio.CapacityLimiter, verified_bytes: int = 0) -> T:
     """Run the blocking *operation*, and abandon it if it stalls or if the caller is cancelled."""
     seconds = STALL_S + verified_bytes // VERIFY_BYTES_PER_S_MIN
     with trio.move_on_after(seconds):

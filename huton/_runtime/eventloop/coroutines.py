@@ -9,12 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 
-class CallbackFuture(Generic[T]):
+class CallbackFuture[T]:
     """An awaitable that is completed by a callback.
 
     Args:
@@ -30,7 +28,7 @@ class CallbackFuture(Generic[T]):
         return _unwrap((yield self))
 
 
-class InTask(Generic[T]):
+class InTask[T]:
     """An awaitable that runs *work* in a trio task and returns its result.
 
     The node's I/O loop (the reactor) runs coroutines without a trio task, so they cannot await trio functions directly.
@@ -46,7 +44,7 @@ class InTask(Generic[T]):
         return _unwrap((yield self))
 
 
-def _unwrap(result: T | Exception) -> T:
+def _unwrap[T](result: T | Exception) -> T:
     """Return or raise *result*. Throwing into a compiled coroutine instead causes a DeprecationWarning."""
     if not isinstance(result, Exception):
         return result
@@ -56,7 +54,7 @@ def _unwrap(result: T | Exception) -> T:
         del result  # Avoid a reference cycle through the traceback.
 
 
-class Coroutine(Generic[T]):
+class Coroutine[T]:
     """Runs one coroutine without a trio task. Callbacks resume the coroutine when its awaited result is ready.
 
     Args:
@@ -112,7 +110,7 @@ class Coroutine(Generic[T]):
             generator.close()
 
 
-def start_coroutine(work: Awaitable[T], on_done: Callable[[T], object]) -> Coroutine[T]:
+def start_coroutine[T](work: Awaitable[T], on_done: Callable[[T], object]) -> Coroutine[T]:
     """Run the coroutine *work* until it first suspends, and return the object that can stop it.
 
     From then on, callbacks resume the coroutine. When it finishes, *on_done* receives its return value.
@@ -130,7 +128,7 @@ def call_when_done(work: Awaitable[Any], on_done: Callable[[Any], None]) -> None
         Coroutine(work, on_done, on_done).resume()
 
 
-def append_and_call(results: list[T], wake: Callable[[], object], result: T) -> None:
+def append_and_call[T](results: list[T], wake: Callable[[], object], result: T) -> None:
     """Append *result* to *results*, and call *wake*. With ``partial``, this is a callback that wakes a trio task."""
     results.append(result)
     wake()

@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 from random import Random  # noqa: TID251  # only used as the type of Env.random
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 import trio
@@ -19,8 +19,6 @@ import trio
 if TYPE_CHECKING:
     from huton.core.storage.interface import Storage
 
-
-T = TypeVar("T")
 
 PAUSE_NS: Final = 5_000_000
 """How often a listener that has stopped accepting connections checks whether it may accept them again."""
@@ -164,15 +162,15 @@ class Offload(Protocol):
         """
         ...
 
-    def run_timed(self, function: Callable[[], T]) -> T:
+    def run_timed[T](self, function: Callable[[], T]) -> T:
         """Call *function* in the current thread, and record its duration."""
         ...
 
-    async def run_sync(self, function: Callable[[], T]) -> T:
+    async def run_sync[T](self, function: Callable[[], T]) -> T:
         """Run *function* in one of the node's worker threads. Not cancellable."""
         ...
 
-    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+    def start[T](self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
         """Start *function* in a worker thread, and pass its result to *on_done* in the event loop. Neither may raise.
 
         This saves two turns of the event loop. The caller limits the number of such calls, and waits for their end.

@@ -14,17 +14,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from inspect import isasyncgenfunction, iscoroutinefunction
 from types import FunctionType, TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from huton._util.exception_groups import is_only
 
-C = TypeVar("C", bound=type)
-T = TypeVar("T")
 
-
-def protected_methods(cls: C) -> C:
+def protected_methods[C: type](cls: C) -> C:
     """Decorate *cls* to protect its async methods and ``close``. Put it last. A call costs no more than before.
 
     Other methods stay interruptible, because they only read, and a loop around them may never reach a checkpoint.
@@ -38,13 +35,13 @@ def protected_methods(cls: C) -> C:
 
 
 @trio.lowlevel.disable_ki_protection
-def interruptible(function: Callable[..., T], *args: object) -> T:
+def interruptible[T](function: Callable[..., T], *args: object) -> T:
     """Call the program's *function* from a protected method that the program has called."""
     return function(*args)
 
 
 @trio.lowlevel.enable_ki_protection
-async def _run_protected(function: Callable[..., Awaitable[T]], /, *args: object, **kwargs: object) -> T:
+async def _run_protected[T](function: Callable[..., Awaitable[T]], /, *args: object, **kwargs: object) -> T:
     """Await *function*. Unlike trio's decorator, this also protects a compiled function, which has no frame."""
     return await function(*args, **kwargs)
 

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -38,8 +38,6 @@ from huton._runtime.eventloop.env import Poller
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.polled_stream import Arrival, PolledStream
 from huton._runtime.eventloop.wakeup import Wakeup
-
-T = TypeVar("T")
 
 Action = Callable[[], object]
 
@@ -302,7 +300,7 @@ class Reactor:
 
     # ------------------------------------------------------------------ coroutines and streams
 
-    async def run_coroutine(self, work: Awaitable[T]) -> T:
+    async def run_coroutine[T](self, work: Awaitable[T]) -> T:
         """Run the coroutine *work* in the reactor instead of in the calling trio task, and return its result.
 
         *work* cannot await trio functions directly. It can wrap such a function in an ``InTask`` and await that, and
@@ -330,7 +328,7 @@ class Reactor:
         self._streams.pop(polled, None)
 
 
-class _TaskHelper(Generic[T]):
+class _TaskHelper[T]:
     """Lets a trio task run async functions on behalf of a coroutine that has no task of its own.
 
     The reactor runs the coroutine, which requests each call by awaiting an ``InTask``. The task serves these requests

@@ -15,7 +15,7 @@ from functools import partial
 from queue import SimpleQueue
 from threading import Thread  # noqa: TID251  # never runs at the same time as the event loop
 from time import thread_time  # noqa: TID251  # decides when a computation pauses, never its result
-from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from huton.core.statemachine import StateReader
     from huton.core.storage.interface import LiveState
 
-
-T = TypeVar("T")
 
 DIRECT_S: float = 0.025
 """How long a computation may run directly on the event loop. At most this much work is repeated."""
@@ -62,11 +60,11 @@ class ThreadPacer:
         if time.monotonic() >= self.deadline:
             raise Interrupted
 
-    def start(self, work: Callable[[], T]) -> _ThreadComputation[T]:
+    def start[T](self, work: Callable[[], T]) -> _ThreadComputation[T]:
         return _ThreadComputation(work, self._on_check)
 
 
-class _ThreadComputation(Generic[T]):
+class _ThreadComputation[T]:
     """A ``Computation`` whose stack is a thread."""
 
     def __init__(self, work: Callable[[], T], on_check: Callable[[], object]) -> None:
@@ -128,7 +126,7 @@ class _ThreadComputation(Generic[T]):
         self._deadline, self._cpu_deadline = time.monotonic() + SLICE_ELAPSED_S, thread_time() + SLICE_S
 
 
-def try_directly(work: Callable[[], T]) -> T:
+def try_directly[T](work: Callable[[], T]) -> T:
     """Return the result of *work*, or raise ``Interrupted`` if it takes too long for the event loop."""
     try:
         CURRENT.check = ThreadPacer().check
@@ -137,19 +135,19 @@ def try_directly(work: Callable[[], T]) -> T:
         CURRENT.check = None
 
 
-async def read_in_slices(get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
+async def read_in_slices[T](get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
     """Call *read* with a point-in-time view of a node's state. The view is current when *read* starts."""
     async with _running():
         with closing(cast("LiveState", get_state()).pin()) as view:
             return await _finish(partial(read, view), get_state)
 
 
-async def _run_in_slices(work: Callable[[], T]) -> T:
+async def _run_in_slices[T](work: Callable[[], T]) -> T:
     async with _running():
         return await _finish(work, lambda: None)
 
 
-async def _finish(work: Callable[[], T], check_open: Callable[[], object]) -> T:
+async def _finish[T](work: Callable[[], T], check_open: Callable[[], object]) -> T:
     with closing(ThreadPacer().start(work)) as computation:
         while not computation.run_slice():
             await _pause()
@@ -192,11 +190,11 @@ class DirectRunner:
     A computation must have no side effects, because a subclass may run it twice.
     """
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Return the result of *work*, which does not read the node's state."""
         return work()
 
-    async def read(self, get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
+    async def read[T](self, get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
         """Return the result of *read* for the node's state at one moment during this call."""
         return read(get_state())
 
@@ -207,14 +205,14 @@ class DirectRunner:
 class TaskRunner(DirectRunner):
     """Runs the long computations of a trio task in slices."""
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         try:
             return try_directly(work)
         except Interrupted:
             pass
         return await self._wait(partial(_run_in_slices, work))
 
-    async def read(self, get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
+    async def read[T](self, get_state: Callable[[], StateReader], read: Callable[[StateReader], T]) -> T:
         try:
             return try_directly(partial(read, get_state()))
         except Interrupted:
@@ -224,12 +222,12 @@ class TaskRunner(DirectRunner):
     async def pause(self) -> None:
         await self._wait(_pause)
 
-    def _wait(self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+    def _wait[T](self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return function()
 
 
 class ReactorRunner(TaskRunner):
     """The ``TaskRunner`` for a coroutine that ``Reactor.run_coroutine`` has started."""
 
-    def _wait(self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+    def _wait[T](self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return InTask(function)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, Generic, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 import attrs
 import trio
@@ -55,10 +55,7 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-T = TypeVar("T", bound=Closable)
-
-
-class ResumableSnapshots(Generic[T]):
+class ResumableSnapshots[T: Closable]:
     """Keeps the snapshots whose transfer was interrupted, at most one per peer, so that the transfer can resume.
 
     An instance holds either outgoing or incoming snapshots.

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -27,8 +27,6 @@ from huton.config import Config
 if TYPE_CHECKING:
     from huton.core.storage.interface import Storage
 
-
-T = TypeVar("T")
 
 log: Final = get_logger("huton.node")
 
@@ -335,7 +333,7 @@ class _ThreadOffload:
     def may_run_inline(self) -> bool:
         return self._may_block and self._average_ns <= INLINE_AVERAGE_NS_MAX and self._stalled_at is None
 
-    def run_timed(self, function: Callable[[], T]) -> T:
+    def run_timed[T](self, function: Callable[[], T]) -> T:
         started_at = self._clock.now()
         try:
             return function()
@@ -347,7 +345,7 @@ class _ThreadOffload:
             elif self._stalled_at is not None and now - self._stalled_at > STALL_COOLDOWN_NS:
                 self._stalled_at = None
 
-    async def run_sync(self, function: Callable[[], T]) -> T:
+    async def run_sync[T](self, function: Callable[[], T]) -> T:
         # ``trio.to_thread`` needs an extra event loop iteration, names the thread and supports callbacks. For each
         # log sync, that overhead costs as much as the write itself.
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -363,12 +361,12 @@ class _ThreadOffload:
         finally:
             self._slots.release()
 
-    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+    def start[T](self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
         run_sync_soon = trio.lowlevel.current_trio_token().run_sync_soon
         trio.lowlevel.start_thread_soon(function, partial(_deliver, run_sync_soon, on_done))
 
 
-def _deliver(run_sync_soon: Callable[..., None], on_done: Callable[[T], object], outcome: Any) -> None:
+def _deliver[T](run_sync_soon: Callable[..., None], on_done: Callable[[T], object], outcome: Any) -> None:
     run_sync_soon(on_done, outcome.unwrap())
 
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from itertools import chain, islice
 from pathlib import Path
 from threading import Lock, current_thread, main_thread  # noqa: TID251  # starts no thread; the callers may be threads
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 from zlib import crc32
 
 import msgspec
@@ -43,10 +43,6 @@ from huton.core.kv.keyspace import get_value, is_expired
 from huton.core.kv.queries import DirectQueryState, NeedsNode, Query, QueryTooLarge, ReadContext
 from huton.core.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 from huton.errors import RequestError, WrongType
-
-A = TypeVar("A")
-B = TypeVar("B")
-R = TypeVar("R")
 
 ATTEMPTS: Final = range(3)
 """A read is repeated if another thread copies newer changes meanwhile. After these attempts, the node must answer."""
@@ -118,7 +114,7 @@ class MappedReader:
         """
         return self._read(min_revision, get_value, bucket, key)
 
-    def try_query(self, query: Query[R], min_revision: int | None) -> R | Declined:
+    def try_query[R](self, query: Query[R], min_revision: int | None) -> R | Declined:
         """Like ``try_get``, for the result of *query*."""
         if (shape := query.direct_shape()) is None:
             return DECLINED
@@ -135,7 +131,7 @@ class MappedReader:
         self._skips_left[shape] = skips - 1, first_sequence
         return True
 
-    def _evaluate(self, state: _PublishedState, query: Query[R], shape: Hashable) -> R:
+    def _evaluate[R](self, state: _PublishedState, query: Query[R], shape: Hashable) -> R:
         reader = _QueryState(state, self._lock, query.direct_records())
         try:
             return query.evaluate(ReadContext(reader, reader.now, state.revision))
@@ -145,7 +141,7 @@ class MappedReader:
             self._skips_left[shape] = SKIPPED_QUERIES, state.first_sequence if reader.passed_deletions else 0
             raise
 
-    def _read(
+    def _read[A, B, R](
         self, min_revision: int | None, read: Callable[[_PublishedState, A, B], R], first: A, second: B
     ) -> R | Declined:
         """Return ``read(state, first, second)`` for the latest state, if that state satisfies *min_revision*.

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import attrs
 
@@ -29,9 +29,6 @@ from huton._runtime.runs.records import (
 from huton._runtime.runs.store import RunStore
 from huton.errors import InvalidRequest, RequestError, StorageFull
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 BATCH_RUNS: Final = 100
 BATCH_CALLS_MAX: Final = 2
 """A batch is split after this many attempts. A server also repeats one that it has to compute in slices."""
@@ -44,7 +41,7 @@ PURGED_ERROR: Final = ("huton.tasks.errors.WorkerLost", "WorkerLost: the run's j
 class Access(Protocol):
     """The requests to one bucket of runs."""
 
-    def transact(self, change: Callable[[RunStore], T]) -> Awaitable[T]:
+    def transact[T](self, change: Callable[[RunStore], T]) -> Awaitable[T]:
         """Call *change* in a transaction, and again after each conflict."""
 
     def delete_job(self, queue: str, job_id: int) -> Awaitable[object]: ...
@@ -228,7 +225,7 @@ def _index_page(status: str, start: bytes | None, store: RunStore) -> list[bytes
     return [entry.key for entry in store.bucket.scan(index_prefix(status), start=start, limit=PAGE_RUNS)]
 
 
-async def in_batches(
+async def in_batches[T, R](
     access: Access,
     change: Callable[[RunStore, T], R],
     items: Sequence[T],

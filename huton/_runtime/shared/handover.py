@@ -15,7 +15,7 @@ Clients resend their pending calls, as after a crash. Each message is one line o
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import msgspec
@@ -54,9 +54,6 @@ class Notice:
     stopping_s: float = 0
 
 
-M = TypeVar("M", Offer, Notice)
-
-
 def encode_message(message: Offer | Notice) -> bytes:
     """Return the line for *message*."""
     return msgspec.json.encode(message) + b"\n"
@@ -69,7 +66,7 @@ class MessageReader:
         self._stream = stream
         self._buffer = b""
 
-    async def receive(self, kind: type[M]) -> M | None:
+    async def receive[M: (Offer, Notice)](self, kind: type[M]) -> M | None:
         """Return the next message, or None if the connection has ended or the message is invalid."""
         try:
             while b"\n" not in self._buffer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -32,8 +32,6 @@ from huton.core.kv.keyspace import get_record, value_size
 from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
-
-G = TypeVar("G", bound="JsonEntry")
 
 LIMIT_DEFAULT: Final = 1_000
 """Default number of keys per page."""
@@ -195,7 +193,7 @@ def _parse_entries(body: bytes) -> _ItemsByTtl:
     return by_ttl
 
 
-def decode_json_lines(body: bytes, decoder: msgspec.json.Decoder[G]) -> Iterator[tuple[int, G]]:
+def decode_json_lines[G: JsonEntry](body: bytes, decoder: msgspec.json.Decoder[G]) -> Iterator[tuple[int, G]]:
     """Yield the line number and decoded value of each non-empty line of *body*.
 
     The format is JSON Lines because a JSON array could decode to millions of items before they can be counted.

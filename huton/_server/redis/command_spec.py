@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from operator import itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 
@@ -146,8 +146,6 @@ class CommandSpec:
 COMMANDS: Final[dict[bytes, CommandSpec]] = {}
 """The registered commands by upper-case name. Import it from ``command_table``, which loads all command modules."""
 
-F = TypeVar("F")
-
 
 @attrs.frozen
 class CommandGroup:
@@ -155,7 +153,7 @@ class CommandGroup:
 
     name: str
 
-    def register(  # noqa: PLR0917  # the columns of Redis' command table
+    def register[F](  # noqa: PLR0917  # the columns of Redis' command table
         self,
         name: bytes,
         kind: Callable[[F], CommandKind | Dispatch | LocalCommand],

@@ -15,8 +15,6 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, TypeVar, get_type_hints
 
-T = TypeVar("T")
-
 # Any, throughout this module: the application's functions and classes, and type expressions.
 
 
@@ -80,7 +78,7 @@ def _annotations_of(owner: Any) -> dict[str, Any]:
     return _read(partial(inspect.get_annotations, owner), "format")
 
 
-def _read(read: Callable[..., T], keyword: str) -> T:
+def _read[T](read: Callable[..., T], keyword: str) -> T:
     """Call *read*, which takes the format of annotations as the argument *keyword*."""
     with suppress(Exception):  # For example, a class is generic only for type checkers.
         return read(**{keyword: Format.FORWARDREF})

@@ -18,9 +18,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from itertools import count
 from queue import SimpleQueue
-from typing import Any, ClassVar, Final, NoReturn, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, ClassVar, Final, NoReturn, cast
 
 CALLBACKS_MAX: Final = 1_000_000
 """Tasks that run this many callbacks without coming to rest are polling with ``sleep(0)``."""
@@ -100,7 +98,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
 
     # ------------------------------------------------------------------ in the host
 
-    def start(self, main: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, main: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Return the task for *main*, which begins in ``run``. Call ``end`` afterwards."""
         task = Future[asyncio.Task[T]]()
         arguments = (self._serve, main, task)
@@ -142,7 +140,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
         # ``asyncio.Task(...)`` makes a task whose cancellation nothing counts, so it may have come just now.
         return self.cancellations + 1 if task is not None and task.cancelling() else 0
 
-    def call_in_host(self, operation: Callable[[], Awaitable[T]]) -> T:
+    def call_in_host[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run *operation* in the host's loop. All tasks are paused, so its duration changes no order."""
         if self.ending is None:
             self._to_host.put(operation)
@@ -151,7 +149,7 @@ class IsolatedLoop(asyncio.AbstractEventLoop, ABC):
                 return result
         raise self.interruption
 
-    def _serve(self, main: Coroutine[Any, Any, T], task: Future[asyncio.Task[T]]) -> None:
+    def _serve[T](self, main: Coroutine[Any, Any, T], task: Future[asyncio.Task[T]]) -> None:
         # asyncio exports this for the authors of event loops. Only its own loops, which have a clock and sockets, can
         # become the running loop without it.
         asyncio._set_running_loop(self)
@@ -301,7 +299,7 @@ class _Task(_Numbered, asyncio.Task[Any]):
         super().add_done_callback(callback, context=copy_context() if context is None else context)
 
 
-async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_or_cancel[T](awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Like ``asyncio.gather``, but before it raises an error, it cancels the other tasks and waits for their end."""
     if not (tasks := [_as_task(each) for each in awaitables]):
         return []
@@ -313,7 +311,7 @@ async def gather_or_cancel(awaitables: Iterable[Awaitable[T]]) -> list[T]:
     return [each.result() for each in tasks if each in done]
 
 
-def _as_task(awaitable: Awaitable[T]) -> asyncio.Task[T]:
+def _as_task[T](awaitable: Awaitable[T]) -> asyncio.Task[T]:
     """Return a task of the running loop for *awaitable*. Unlike other futures, it has a fixed place in a set."""
 
     async def relay() -> T:

@@ -14,13 +14,13 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     import trio
 
 
-Listener: TypeAlias = "socket.socket | trio.socket.SocketType"
+type Listener = socket.socket | trio.socket.SocketType
 
 SOCKET_PATH_BYTES_MAX: Final = 100
 """The maximum length of a Unix socket path, slightly below the limit of common systems. Longer paths are shortened."""

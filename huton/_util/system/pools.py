@@ -9,12 +9,9 @@ from collections.abc import Callable
 from concurrent.futures import Future, ProcessPoolExecutor
 from multiprocessing import get_context, parent_process
 from threading import Thread
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from huton._util.system.signals import block_signals, unblock_signals
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 WORKERS_MAX: Final = 61 if sys.platform == "win32" else sys.maxsize
 """The limit of ``ProcessPoolExecutor``."""
@@ -29,7 +26,7 @@ def spawn_pool(workers: int, initialize: Callable[[], None]) -> ProcessPoolExecu
 
 
 class _Pool(ProcessPoolExecutor):
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         blocked = block_signals([signal.SIGINT])  # This call may start a worker, which inherits the signal mask.
         try:
             return super().submit(fn, *args, **kwargs)

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 
 from huton.cli.client.http_client import HttpClient, NodeClient, NotSent, Response, Unreachable
 from huton.errors import HutonError, NoLeader, Overloaded
-
-T = TypeVar("T")
 
 PROBE_TIMEOUT_S: Final = 2.0
 """How long an agent may take to say whether it is ready. An agent that is not ready says so after 0.5 s."""
@@ -58,7 +56,7 @@ class FailoverClient(NodeClient):
             lambda agent: agent._request_once(method, target, body), READ_FAILED if method == "GET" else NOT_EXECUTED
         )
 
-    def _call(self, request: Callable[[HttpClient], T], safe_errors: tuple[type[HutonError], ...]) -> T:
+    def _call[T](self, request: Callable[[HttpClient], T], safe_errors: tuple[type[HutonError], ...]) -> T:
         """Call *request* with one agent after another, for as long as it raises one of *safe_errors*."""
         errors: list[HutonError] = []
         for agent in self._candidates(errors):

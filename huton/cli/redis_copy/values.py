@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, zip_longest
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
-
-T = TypeVar("T")
 
 Command = tuple[bytes, ...]
 
@@ -136,7 +134,7 @@ def to_dict(reply: Sequence[Any]) -> dict[bytes, Any]:
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
-def pages_of(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+def pages_of[T](items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Group *items* into pages of at most ``PAGE_ITEMS`` and ``PAGE_BYTES``. A larger item is alone on its page."""
     page: list[T] = []
     total = 0

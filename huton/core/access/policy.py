@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import attrs
 
@@ -48,8 +48,6 @@ from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.kv.timeline import BeginTimeline
 from huton.core.kv.values.messages import PUBLISH, PUBLISH_COMMANDS
 from huton.errors import PermissionDenied
-
-R = TypeVar("R")
 
 MEMOIZE_PREFIX: Final = b"memoize/"
 """The start of the names of the locks that ``memoize`` takes. The bucket's name and a slash follow."""
@@ -352,7 +350,7 @@ class Permissions:
         for part in parts:
             self.check_declared(part)
 
-    def evaluate(self, query: Query[R], context: ReadContext) -> R:
+    def evaluate[R](self, query: Query[R], context: ReadContext) -> R:
         """Check and evaluate *query*, and remove other buckets from the result.
 
         Raises:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable, Sequence
 from struct import Struct
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -79,9 +79,6 @@ class SegmentHeader(_Header, frozen=True, tag="segment"):
     upgrade: Upgrade | None = None
 
 
-H = TypeVar("H", BaseHeader, SegmentHeader)
-
-
 def wall_time_ms(stamp: int, wall_offset: int) -> int:
     """Return the wall-clock time of an entry. It is rounded up, so a restore never includes a later write."""
     return max(0, -(-(stamp + wall_offset) // 10**6))
@@ -92,7 +89,7 @@ def encode_header(header: BaseHeader | SegmentHeader) -> bytes:
     return FIRST_LINE + HEADER_PREFIX.pack(len(encoded), zlib.crc32(encoded)) + encoded
 
 
-def read_header(file: BinaryIO, kind: type[H]) -> H:
+def read_header[H: (BaseHeader, SegmentHeader)](file: BinaryIO, kind: type[H]) -> H:
     """Read the header of an object.
 
     Raises:

@@ -21,7 +21,7 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime  # noqa: TID251  # only parses a given time
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 
@@ -52,9 +52,6 @@ class ListedBackup:
     name: str
 
 
-B = TypeVar("B", bound=ListedBackup)
-
-
 def list_backups(names: Iterable[str]) -> list[ListedBackup]:
     """Return the backups among *names*, highest revision first."""
     backups = []
@@ -76,7 +73,7 @@ def select_backup(names: Iterable[str], before: float | None = None) -> ListedBa
     return only_choice(Lineage(names, before).heads(), is_limited=before is not None)
 
 
-def only_choice(heads: Sequence[B], *, is_limited: bool = False) -> B:
+def only_choice[B: ListedBackup](heads: Sequence[B], *, is_limited: bool = False) -> B:
     """Return the only one of *heads*, or raise ``OSError``. *is_limited* says that later backups were left out."""
     if not heads:
         which = "from before the given time" if is_limited else "named huton-CLUSTER-TIME-REVISION.backup"

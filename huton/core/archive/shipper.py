@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from itertools import pairwise
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 import attrs
 
@@ -46,8 +46,6 @@ from huton.core.replica import Replica
 from huton.core.storage.interface import SnapshotReader, Storage
 from huton.core.storage.records import encode_snapshot
 from huton.errors import CorruptRecord, HutonError
-
-T = TypeVar("T")
 
 POLL_NS: Final = 250_000_000
 """How often a member looks for new writes; at most 1/4 of the interval."""
@@ -125,7 +123,7 @@ class ShipperHost(Protocol):
 
     async def sleep(self, duration_ns: int) -> None: ...
 
-    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+    async def run_blocking[T](self, function: Callable[[Callable[[], object]], T]) -> T:
         """Run *function* in a thread. It gets a function that lets the other threads run."""
 
     def open_snapshot(self) -> AbstractAsyncContextManager[SnapshotReader]:

@@ -16,7 +16,7 @@ Modules that declare commands must stay uncompiled, because mypyc drops the cons
 
 from __future__ import annotations
 
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 import msgspec
 
@@ -79,10 +79,7 @@ class Operation(LogCommand, frozen=True):
         return result
 
 
-C = TypeVar("C", bound=LogCommand)
-
-
-def declared(base: type[C]) -> tuple[type[C], ...]:
+def declared[C: LogCommand](base: type[C]) -> tuple[type[C], ...]:
     """Return the imported subclasses of *base* that have a tag."""
     found: list[type[C]] = []
     for subclass in base.__subclasses__():

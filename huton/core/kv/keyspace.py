@@ -28,7 +28,7 @@ from functools import partial
 from itertools import chain, islice, starmap
 from math import inf
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Final
 
 from huton._util.pacing import paced
 from huton.core.kv.entry import CollectionEntry, KeyValue
@@ -36,8 +36,6 @@ from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
 from huton.core.kv.ttl import unpack_time
 from huton.core.statemachine import StateReader, StateWriter
 from huton.errors import WrongType
-
-T = TypeVar("T")
 
 BUCKET_COUNT: Final = Struct(">Q")
 """The key count at the start of a bucket's record."""
@@ -176,7 +174,7 @@ def _holds_string(item: tuple[bytes, bytes]) -> bool:
     return not record_kind(item[1])
 
 
-def _lazily(open_scan: Callable[..., Iterator[T]], *arguments: object) -> Iterator[T]:
+def _lazily[T](open_scan: Callable[..., Iterator[T]], *arguments: object) -> Iterator[T]:
     """Call *open_scan* only when its first item is needed, like a generator, which a compiled module cannot have."""
     return chain.from_iterable(starmap(open_scan, [arguments]))
 

@@ -9,7 +9,7 @@ checks therefore accept ``object``. They return exact built-in types; callers mu
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Literal, TypeVar, cast
+from typing import Any, Final, Literal, cast
 
 import attr
 
@@ -55,7 +55,6 @@ TTL_NS_MAX: Final = 1 << 62
 INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 63) - 1
 
-T = TypeVar("T")
 
 OnlyIf = Literal["absent", "present"]
 ExpireCondition = Literal["endless", "limited", "sooner", "later", "limited-later"]
@@ -281,7 +280,7 @@ def describe_value(value: object) -> str:
     return f"an object of type {kind.__name__}"
 
 
-def to_builtin(value: T) -> T:
+def to_builtin[T](value: T) -> T:
     """If *value* is an instance of a subclass of ``bytes``, ``str``, ``int`` or ``float``, convert it to the base type.
 
     Other values are returned unchanged. The conversion is needed because msgspec does not encode subclasses such as

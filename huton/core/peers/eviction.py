@@ -12,9 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 GRACE_NS: Final = 1_000_000_000
 """An unauthenticated connection younger than this is evicted only while the port is flooded with connections."""
@@ -29,7 +27,7 @@ EVICTION_WARNING_KIND: Final = "evicted an unauthenticated connection"
 """The log category for evictions."""
 
 
-class PendingConnections(Generic[T]):
+class PendingConnections[T]:
     """The unauthenticated connections of one port. All times are monotonic nanoseconds.
 
     Args:

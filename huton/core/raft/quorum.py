@@ -8,11 +8,8 @@ Source: Raft paper §5.2 (votes), Figure 2 "Rules for Servers, Leaders" (commitm
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TypeVar
 
 from huton.core.raft.types import NodeId
-
-Number = TypeVar("Number", bound=int)
 
 
 def majority(voters: Collection[NodeId]) -> int:
@@ -20,7 +17,7 @@ def majority(voters: Collection[NodeId]) -> int:
     return len(voters) // 2 + 1
 
 
-def acknowledged_by_majority(
+def acknowledged_by_majority[Number: int](
     quorums: Sequence[Collection[NodeId]], acknowledged: Mapping[NodeId, Number], default: Number
 ) -> Number:
     """Return the highest number that a majority of each of the *quorums* has acknowledged.

@@ -13,20 +13,18 @@ a frozen attrs object in Python takes 0.5 µs. For an AppendEntries with 100 ent
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from huton.errors import FrameError
-
-T = TypeVar("T")
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions that msgspec raises for malformed input."""
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes and decodes the message classes of one frame kind.
 
     Args:

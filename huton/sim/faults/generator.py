@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from functools import cache
 from itertools import combinations, count, product
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 
@@ -52,8 +52,6 @@ from huton.sim.pairwise import RARE_EVENTS
 from huton.sim.profile import FaultTemplate, Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
-
-T = TypeVar("T")
 
 ANY_NODE: Final = "$any"
 BASE_PROFILES: Final = ("calm", "brief")
@@ -140,7 +138,7 @@ def _with_kinds(profile: Profile, kinds: tuple[str, ...]) -> Profile:
 # ------------------------------------------------------------------ forced combinations
 
 
-def _rotate_selection(seed: int, items: Sequence[T], size: int) -> list[T]:
+def _rotate_selection[T](seed: int, items: Sequence[T], size: int) -> list[T]:
     """Return up to *size* of *items*. The selection rotates with the seed, so every item is eventually selected.
 
     The rotation uses a prime modulus, so that no item is skipped even if the caller passes only every n-th seed. That

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic
 
 from huton.core.kv.renewals import RenewalForecast
 from huton.core.replica import ApplySlice
 from huton.core.statemachine import StateReader
 from huton.sim.model.interfaces import Environment, MemberT
-
-T = TypeVar("T")
 
 SLICES: Final = 8
 """The number of slices in which a long entry is applied."""
@@ -40,7 +38,7 @@ class SimPacer(Generic[MemberT]):
     def check(self) -> None:
         """Do nothing: ``ObservedMachine`` raises ``Interrupted`` itself."""
 
-    def start(self, work: Callable[[], T]) -> _SimComputation[T]:
+    def start[T](self, work: Callable[[], T]) -> _SimComputation[T]:
         return _SimComputation(work, lambda: self._world.call_later(self._slice_ns, self._send_slice))
 
     def _send_slice(self) -> None:
@@ -48,7 +46,7 @@ class SimPacer(Generic[MemberT]):
             self._member.receive(ApplySlice())
 
 
-class _SimComputation(Generic[T]):
+class _SimComputation[T]:
     """Does all its *work* in the last slice."""
 
     def __init__(self, work: Callable[[], T], schedule_slice: Callable[[], object]) -> None:

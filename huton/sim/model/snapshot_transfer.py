@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self
 
 from huton.core.raft.types import Term
 from huton.core.storage.interface import SnapshotReader, SnapshotWriter
@@ -30,10 +30,7 @@ class Endpoint(MemberProtocol, Protocol):
     def on_snapshot_sent(self, transfer: SimSnapshotTransfer[Self], peer: str, /, *, accepted: bool) -> None: ...
 
 
-EndpointT = TypeVar("EndpointT", bound=Endpoint)
-
-
-class SimSnapshotTransfer(Generic[EndpointT]):
+class SimSnapshotTransfer[EndpointT: Endpoint]:
     """One snapshot transfer. The sender always learns the result, unless the sender crashes first.
 
     Args:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from huton._runtime.backend.changes import Batch
 from huton.core.raft.effects import MessageRefused, Persist
@@ -22,9 +22,6 @@ from huton.sim.violation import Violation
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
-
-
-T = TypeVar("T")
 
 
 class CheckEngine:
@@ -86,7 +83,7 @@ class CheckEngine:
         """Return the check of type *kind*, which must be part of the run."""
         return next(check for check in self.checks if type(check) is kind)
 
-    def find(self, kind: type[T]) -> T | None:
+    def find[T](self, kind: type[T]) -> T | None:
         """Return the check of type *kind*, or None if it is not part of the run."""
         return next((check for check in self.checks if isinstance(check, kind)), None)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 
@@ -16,8 +16,6 @@ from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import Deliveries, Delivery, ScriptedCall
 from huton.sim.world import World
-
-T = TypeVar("T")
 
 SMALL_COUNT_MAX: Final = 5
 """Maximum number of faults, and also of operations, that a run may have to count as small."""
@@ -231,7 +229,7 @@ def is_harsher(options: Options, baseline: Options) -> bool:
     ) or 2 * options.workload.writes_max > max(options.write_capacity, 2 * baseline.workload.writes_max)
 
 
-def ddmin(
+def ddmin[T](
     items: Sequence[T], fails: Callable[[list[T]], bool], out_of_time: Callable[[], bool] = lambda: False
 ) -> list[T]:
     """Return a minimal subsequence of *items* for which *fails* is true.

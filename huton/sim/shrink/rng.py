@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from huton.sim.rng import KeyedRandom
 from huton.sim.shrink.oracle import SMALL_COUNT_MAX
-
-T = TypeVar("T")
 
 
 class ShrinkRandom:
@@ -28,10 +25,10 @@ class ShrinkRandom:
     def chance(self, probability: float) -> bool:
         return self.fraction() < probability
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         return options[self.below(len(options))]
 
-    def drop_some(self, items: Sequence[T]) -> tuple[T, ...]:
+    def drop_some[T](self, items: Sequence[T]) -> tuple[T, ...]:
         """Return *items* with some removed at random: a prefix, a contiguous range or a scattered subset.
 
         The number of removed items ranges from one to nearly all.
@@ -48,7 +45,7 @@ class ShrinkRandom:
         )
         return tuple([item for position, item in enumerate(items) if position not in dropped])
 
-    def sample(self, items: Sequence[T], count: int, *, late_bias: int = 1) -> list[T]:
+    def sample[T](self, items: Sequence[T], count: int, *, late_bias: int = 1) -> list[T]:
         """Return *count* randomly chosen *items*, in their original order.
 
         A higher *late_bias* favours items near the end.

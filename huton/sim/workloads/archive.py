@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from huton.core.archive.catalog import Archived, Catalog, parse_archived
 from huton.core.archive.formats import wall_time_ms
@@ -34,8 +34,6 @@ RESTORE_EVERY: Final = 6
 """One in this many checks also restores a state."""
 
 HISTORY: Final = History(Timeline(0, bytes(16).hex()), (), {})
-
-T = TypeVar("T")
 
 
 class ArchiveWorkload:
@@ -217,7 +215,7 @@ class _Process(ShippingProcess):
         self._has_gap |= self._is_overtaken()
         return sizes
 
-    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+    async def run_blocking[T](self, function: Callable[[Callable[[], object]], T]) -> T:
         try:
             return await super().run_blocking(function)
         except LookupError:

@@ -7,7 +7,7 @@ import io
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.core.archive.catalog import BASE, Archived, Catalog
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-
-T = TypeVar("T")
 
 OUTAGE_NS: Final = 400 * MS
 PAUSE_POLL_NS: Final = 70 * MS
@@ -116,7 +114,7 @@ class ShippingProcess:
 
         await CallbackFuture[None](lambda resume: world.call_later(duration_ns, lambda: wake(resume)))
 
-    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+    async def run_blocking[T](self, function: Callable[[Callable[[], object]], T]) -> T:
         await self.sleep(self.prefix.draw(2 * MS))
         return function(lambda: None)
 

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 
@@ -31,7 +31,6 @@ from huton.tasks.options import RetryIf
 
 log: Final = get_logger("huton.tasks")
 
-T = TypeVar("T")
 
 CAUSES_MAX: Final = 20
 """How many links of a chain of exceptions are followed. A chain can be circular."""
@@ -219,7 +218,7 @@ class Attempt:
             any(leaf is each for each in fresh) and leaf.__context__ in (None, leaf.__cause__) for leaf in leaves(error)
         )
 
-    async def persist(self, runtime: Runtime, request: Callable[[], Awaitable[T]]) -> T:
+    async def persist[T](self, runtime: Runtime, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat *request* until huton answers it, because an outage must not fail the task."""
         last_kind = None
         while True:
@@ -232,7 +231,7 @@ class Attempt:
                 self.was_delayed |= not isinstance(error, huton.Conflict)
             await runtime.sleep(RETRY_INTERVAL_S)
 
-    async def commit(self, runtime: Runtime, change: Callable[[RunStore], T], *, may_speculate: bool = True) -> T:
+    async def commit[T](self, runtime: Runtime, change: Callable[[RunStore], T], *, may_speculate: bool = True) -> T:
         """Commit *change*, which must be idempotent, or raise ``LeaseLost``. See ``Connection.transact``."""
         known = self.known if may_speculate else None
         request = partial(self.connection.transact, runtime, change, self.token, known)
@@ -242,7 +241,7 @@ class Attempt:
             if not may_speculate:
                 self.known.forget()
 
-    async def commit_from_task(
+    async def commit_from_task[T](
         self, runtime: Runtime, change: Callable[[RunStore], T], *, may_speculate: bool = True
     ) -> T:
         """Like ``commit``, but unwind the task's function if the run is lost."""

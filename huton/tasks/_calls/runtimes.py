@@ -22,7 +22,7 @@ from contextlib import (
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 from weakref import WeakSet
 
 import trio
@@ -30,14 +30,12 @@ import trio
 import huton.aio
 import huton.sync
 
-T = TypeVar("T")
-
 WAIT_MIN_S: Final = 0.001
 """The shortest wait. What rounding leaves of a deadline may be too small to advance a simulated clock."""
 
 # Any, throughout this module: the objects of either ``huton.sync`` or ``huton.aio``, and the events of any runtime.
 
-Spawn: TypeAlias = Callable[[Callable[[], Coroutine[Any, Any, None]]], object]
+type Spawn = Callable[[Callable[[], Coroutine[Any, Any, None]]], object]
 """Starts a task, with a copy of the caller's context."""
 
 
@@ -52,7 +50,7 @@ class Runtime:
         """Call a *method* of huton that waits."""
         return await self.offload(partial(method, *args, **kwargs))
 
-    async def offload(self, function: Callable[[], T]) -> T:
+    async def offload[T](self, function: Callable[[], T]) -> T:
         """Call a *function* that blocks. If the caller is cancelled, the function keeps running."""
         return function()
 
@@ -117,7 +115,7 @@ class _Asyncio(AsyncRuntime):
     async def call(self, method: Callable[..., Any], /, *args: object, **kwargs: object) -> Any:
         return await method(*args, **kwargs)
 
-    async def offload(self, function: Callable[[], T]) -> T:
+    async def offload[T](self, function: Callable[[], T]) -> T:
         # Not the default executor, which has few threads, and waits for hung ones at exit.
         future = start_thread(function)
         await self.event_of(future).wait()
@@ -189,7 +187,7 @@ class _Asyncio(AsyncRuntime):
 class _Trio(AsyncRuntime):
     """Uses ``huton.sync`` in threads, because a node of the trio API cannot outlive a block."""
 
-    async def offload(self, function: Callable[[], T]) -> T:
+    async def offload[T](self, function: Callable[[], T]) -> T:
         # Long waits must not use up the program's default limiter.
         limiter = trio.CapacityLimiter(1)
         # The list hides a result that is a coroutine, which trio would refuse.
@@ -245,7 +243,7 @@ def current_runtime() -> AsyncRuntime:
         return TRIO
 
 
-def complete(operation: Coroutine[Any, Any, T]) -> T:
+def complete[T](operation: Coroutine[Any, Any, T]) -> T:
     """Run an *operation* that uses ``BLOCKING``."""
     try:
         operation.send(None)
@@ -255,7 +253,7 @@ def complete(operation: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a blocking operation does not suspend")
 
 
-def start_thread(function: Callable[[], T], future: Future[T] | None = None) -> Future[T]:
+def start_thread[T](function: Callable[[], T], future: Future[T] | None = None) -> Future[T]:
     """Call *function* in a daemon thread, with a copy of the caller's context. It cannot be cancelled."""
     future = Future() if future is None else future
     future.set_running_or_notify_cancel()
@@ -264,7 +262,7 @@ def start_thread(function: Callable[[], T], future: Future[T] | None = None) -> 
     return future
 
 
-def call_into(future: Future[T], function: Callable[[], T]) -> None:
+def call_into[T](future: Future[T], function: Callable[[], T]) -> None:
     """Call *function*, and store its outcome in *future*."""
     try:
         future.set_result(function())

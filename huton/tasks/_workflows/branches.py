@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, copy_context
 from math import inf
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import attrs
 
@@ -33,8 +33,6 @@ from huton.tasks._workflows.blocks import Block, Blocks, first_due
 from huton.tasks._workflows.body_loop import BodyLoop
 from huton.tasks._workflows.history import LAST, STEP, History, Order
 from huton.tasks._workflows.outcomes import RecordedOutcome
-
-T = TypeVar("T")
 
 LOOK_S: Final = 0.25
 """How often a workflow looks for the end of its waits while a step is running."""
@@ -103,7 +101,7 @@ class Branches:
         self._numbers: Final = itertools.count()
         self._look_at = inf
 
-    async def conduct(self, workflow: Callable[[], Awaitable[T]], spawn: Spawn) -> T:
+    async def conduct[T](self, workflow: Callable[[], Awaitable[T]], spawn: Spawn) -> T:
         """Run *workflow*. Unless it succeeds, also wait for its running steps, which a replay would repeat."""
         attempt = self._attempt
 
@@ -178,7 +176,7 @@ class Branches:
 
     # ------------------------------------------------------------------ calls of the branches
 
-    async def step(self, operation: Callable[[], Awaitable[T]], can_stop: Callable[[], bool]) -> T:
+    async def step[T](self, operation: Callable[[], Awaitable[T]], can_stop: Callable[[], bool]) -> T:
         """Run *operation* in the worker's loop, after the running steps of cancelled tasks, if it may undo those.
 
         That takes an error or a cleanup. *can_stop* is called once it is unwanted, and says if it can be interrupted.

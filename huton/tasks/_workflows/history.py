@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
 from math import inf
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import huton
 from huton._runtime.runs.records import TIMEOUT_NAME, State, Step, StepKind, is_timeout, refusal_name
@@ -53,7 +53,7 @@ CATCH_UP_S: Final = 2.0
 ENQUEUE_NAME: Final = re.compile(r"enqueue (.+) [0-9a-f]{16} [0-9]+")
 """A call of ``Task.enqueue`` is saved under the task's name, a digest of the arguments, and a number."""
 
-_Key: TypeAlias = tuple[str, str]
+type _Key = tuple[str, str]
 _STATE: Final = ("state", "")
 
 

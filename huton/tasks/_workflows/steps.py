@@ -16,7 +16,7 @@ from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, Generic, NoReturn, TypeVar, cast
+from typing import Any, Final, NoReturn, cast
 
 import attrs
 import trio
@@ -81,9 +81,6 @@ from huton.tasks.hooks import StepHooks
 from huton.tasks.options import Seconds, check_name
 from huton.tasks.task import Task, derive_id
 
-T = TypeVar("T")
-R_co = TypeVar("R_co", covariant=True)
-
 STEPS_MAX: Final = 5_000
 """The most steps in one run. The transaction that finishes a run sets the TTL of all its steps."""
 
@@ -94,7 +91,7 @@ STEP_CANCELLED: Final = ("asyncio.exceptions.CancelledError", "the workflow has 
 
 @public("huton.tasks")
 @attrs.frozen
-class Child(Generic[R_co]):
+class Child[R_co]:
     """A run that a workflow has started. Pass it to ``Context.result``.
 
     Attributes:
@@ -202,7 +199,7 @@ class BaseContext:
         """Return None for a plain call."""
         return None if runtime is BLOCKING else self._branches
 
-    async def _at_once(self, runtime: Runtime, operation: Callable[[Runtime], Awaitable[T]]) -> T:
+    async def _at_once[T](self, runtime: Runtime, operation: Callable[[Runtime], Awaitable[T]]) -> T:
         """Make requests for the workflow's body. No branch continues meanwhile."""
         if (branches := self._branches) is None:
             return await operation(runtime)
@@ -711,7 +708,7 @@ class BaseContext:
             remedy = "If this fails the run, retry the run, and then send the event again with a matching value"
             raise self._final(huton.InvalidRequest(f"{error}. {remedy}"), step) from None
 
-    async def _start(
+    async def _start[T](
         self, runtime: Runtime, name: str, task: Task[..., T], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Child[T]:
         if getattr(task, "_connection", None) is not self._attempt.connection:
@@ -745,7 +742,7 @@ class BaseContext:
             raise self._final(huton.InvalidRequest(f"expected a child that this run has started, got {child!r}"))
         return child.name
 
-    async def _result(self, runtime: Runtime, child: Child[T]) -> T:
+    async def _result[T](self, runtime: Runtime, child: Child[T]) -> T:
         self._begin(name := child.name, is_new=False)
         is_first = name not in self._awaited
         self._awaited.add(name)

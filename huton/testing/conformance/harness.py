@@ -6,14 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import cycle, islice
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 from huton.errors import HutonError
-
-T = TypeVar("T")
-S = TypeVar("S")
 
 CLIENTS: Final = 6
 """The number of concurrent clients in a check."""
@@ -40,7 +37,7 @@ async def expect_error(description: str, call: Awaitable[object], expected: type
     raise AssertionError(f"{description}: expected {expected.__name__}, got {actual!r}")
 
 
-async def within_deadline(description: str, call: Awaitable[T]) -> T:
+async def within_deadline[T](description: str, call: Awaitable[T]) -> T:
     """Return the result of *call*, or cancel it and raise ``AssertionError`` after ``DEADLINE_S``."""
     if _in_trio():
         with trio.move_on_after(DEADLINE_S):
@@ -64,13 +61,13 @@ async def sleep(seconds: float) -> None:
         await asyncio.sleep(seconds)
 
 
-async def run_clients(client: Callable[[int, S], Awaitable[T]], stores: Sequence[S]) -> list[T]:
+async def run_clients[S, T](client: Callable[[int, S], Awaitable[T]], stores: Sequence[S]) -> list[T]:
     """Run ``client(number, store)`` concurrently for ``CLIENTS`` clients, which are spread over *stores*."""
     numbered = enumerate(islice(cycle(stores), max(CLIENTS, len(stores))))
     return await run_together([partial(client, number, store) for number, store in numbered])
 
 
-async def run_together(functions: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+async def run_together[T](functions: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Run *functions* concurrently, and return their results in order.
 
     The first exception cancels the other functions, and is raised without an exception group around it.

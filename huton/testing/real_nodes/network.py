@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import trio
 
@@ -12,8 +12,6 @@ from huton._runtime.eventloop.wakeup import Wakeup
 from huton.sim.options import MS
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import CooperativeThread
-
-S = TypeVar("S", bound="Stream")
 
 PORT: Final = 7420
 
@@ -81,7 +79,7 @@ class ProcessNetwork(trio.abc.Listener[trio.abc.Stream]):
         await trio.sleep(0.001)
         return self.open_stream(host, Stream)
 
-    def open_stream(self, host: str, kind: type[S]) -> S:
+    def open_stream[S: Stream](self, host: str, kind: type[S]) -> S:
         """Connect to *host* at once."""
         server = self._listening.get(host)
         if server is None or server.process.is_dead or self.process.is_dead:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -29,8 +29,6 @@ from huton.sim.violation import Violation
 from huton.testing.real_nodes.host import Host
 from huton.testing.real_nodes.network import ProcessNetwork
 from huton.testing.real_nodes.scheduler import Process, Scheduler, run_trio
-
-T = TypeVar("T")
 
 LEASE_S: Final = 1_000
 """No lease expires or is renewed during a run, so only the rollback itself can end one."""
@@ -203,7 +201,7 @@ class _Client:
         raise Violation("rollback", f"a client missed the messages {missed}, and watched {self._mirror} for {stored}")
 
 
-async def _retry(call: Callable[[], Awaitable[T]]) -> T:
+async def _retry[T](call: Callable[[], Awaitable[T]]) -> T:
     while True:
         with suppress(NoLeader, OutcomeUnknown):
             return await call()

@@ -16,7 +16,7 @@ from importlib.metadata import entry_points
 from math import ceil, inf
 from random import Random
 from types import ModuleType
-from typing import Any, Final, Literal, TypeVar, TypeVarTuple
+from typing import Any, Final, Literal
 
 import attrs
 import trio
@@ -27,9 +27,6 @@ from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, K
 from huton.testing.runtime.socket_patches import find_socket
 from huton.testing.runtime.threads import is_busy
 from huton.testing.runtime.trio_sockets import use_simulated_network
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 LoopKind = Literal["trio", "asyncio", "plain"]
 """The event loop of a program; "plain" for a synchronous function."""
@@ -81,7 +78,7 @@ def _run_trio(thread: CooperativeThread, function: Callable[[], Awaitable[None]]
     trio.run(main, **{**options, "clock": clock})
 
 
-def run_nested_trio(
+def run_nested_trio[T](
     real: Callable[..., T], thread: CooperativeThread, function: Callable[..., Awaitable[T]], *args: Any, **options: Any
 ) -> T:
     """Replace ``trio.run`` for blocking programs. A run that brings its own clock is left alone."""
@@ -239,7 +236,7 @@ class VirtualTimeLoop(NetworkLoop):
     def time(self) -> float:
         return self._thread.now / 1e9
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         # No locking is needed: only one cooperative thread runs at a time.
@@ -247,7 +244,9 @@ class VirtualTimeLoop(NetworkLoop):
         self._thread.send()
         return handle
 
-    def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor[*Ts, T](
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+    ) -> asyncio.Future[T]:
         """Call *func* in a simulated thread, even if *executor* is a process pool."""
         pool = executor if isinstance(executor, ThreadPoolExecutor) else self._workers
         return super().run_in_executor(pool, func, *args)
@@ -258,7 +257,7 @@ class VirtualTimeLoop(NetworkLoop):
             await asyncio.sleep(SHUTDOWN_POLL_S)
         await super().shutdown_default_executor(*args, **kwargs)
 
-    def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+    def add_signal_handler[*Ts](self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Do nothing: simulated programs receive no signals."""
 
     def remove_signal_handler(self, sig: int) -> bool:

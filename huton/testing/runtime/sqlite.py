@@ -16,13 +16,11 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from huton.testing.runtime.cooperative_thread import CooperativeThread, Killed, current, unsimulated
 from huton.testing.runtime.threads import SimulatedProcess, user_process
-
-T = TypeVar("T")
 
 CONNECT_PARAMETERS: Final = (
     *("database", "timeout", "detect_types", "isolation_level"),
@@ -133,7 +131,7 @@ class _Session:
         self._timeout_ms = _swap_timeout(connection, 0)
         self.cursors: Final[WeakSet[sqlite3.Cursor]] = WeakSet()
 
-    def run(self, connection: sqlite3.Connection, sql: str, function: Callable[[], T]) -> T:
+    def run[T](self, connection: sqlite3.Connection, sql: str, function: Callable[[], T]) -> T:
         """Call *function*, which executes *sql*, until it gets its lock or the busy timeout has passed."""
         self._check_caller()
         _abandoned.pop(connection, None)
@@ -200,7 +198,7 @@ def _swap_timeout(connection: sqlite3.Connection, timeout_ms: int) -> int:
     return int(previous)
 
 
-def _run(connection: Any, sql: str, function: Callable[[], T]) -> T:
+def _run[T](connection: Any, sql: str, function: Callable[[], T]) -> T:
     session: _Session | None = connection._huton
     return function() if session is None else session.run(connection, sql, function)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import trio
 
@@ -16,8 +16,6 @@ from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.socket_patches import getaddrinfo, getnameinfo, own_sockets
 from huton.testing.runtime.sockets import Address, SimulatedSocket
-
-T = TypeVar("T")
 
 
 def use_simulated_network(thread: CooperativeThread) -> None:
@@ -123,7 +121,7 @@ class _TrioSocket(trio.socket.SocketType):
         await trio.lowlevel.checkpoint()
         await self._wait(self._inner.is_writable)
 
-    async def _retry(self, is_ready: Callable[[], bool], operation: Callable[..., T], *args: object) -> T:
+    async def _retry[T](self, is_ready: Callable[[], bool], operation: Callable[..., T], *args: object) -> T:
         await trio.lowlevel.checkpoint()
         while True:
             with suppress(BlockingIOError):

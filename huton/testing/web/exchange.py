@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import anyio
 import httpx
@@ -13,8 +13,6 @@ from huton.errors import InvalidRequest, NotShared, RequestError, WrongThread
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
 from huton.testing.simulation import Simulation
 
-T = TypeVar("T")
-
 BODY_CHARACTERS_MAX: Final = 120
 """How much of a body the failure report shows."""
 
@@ -22,7 +20,7 @@ NETWORK_DELAY_NS: Final = (100_000, 5_000_000)
 """The shortest and the longest time that a request or a response spends on the network."""
 
 
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """A queue from which one simulated thread or task receives."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ The helpers drive a core only through ``step``, as a driver would, and never acc
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypedDict, TypeVar, Unpack
+from typing import Final, TypedDict, Unpack
 
 import attrs
 
@@ -53,8 +53,6 @@ NOW: Final = BOOTED_AT + ELECTION_NS
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 ALL: Final = (N1, N2, N3, N4, N5)
-
-T = TypeVar("T")
 
 
 class Settings(TypedDict, total=False):
@@ -335,7 +333,7 @@ def rejection_reply(term: int, index: int, *, hint: tuple[int, int], round: int 
 # ------------------------------------------------------------------ effects
 
 
-def of_type(effects: Iterable[Effect], kind: type[T]) -> list[T]:
+def of_type[T](effects: Iterable[Effect], kind: type[T]) -> list[T]:
     """Return the *effects* of this *kind*, in order."""
     return [effect for effect in effects if isinstance(effect, kind)]
 

@@ -7,7 +7,7 @@ A trial has no cluster. It moves its clock from one deadline of its reference mo
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from huton.core.kv.commands import ENCODED_SWEEP, decode_command, decode_result, encode_command
 from huton.core.kv.machine import KeyValueMachine
@@ -19,8 +19,6 @@ from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
 from huton.sim.limits import LimitOptions
 from huton.sim.option_types import MS, SECOND
-
-T = TypeVar("T")
 
 MACHINE: Final = KeyValueMachine()
 SWEEP: Final = decode_command(ENCODED_SWEEP)
@@ -80,7 +78,7 @@ class Trial:
     def now(self) -> int:
         return self.state.cluster_time
 
-    def pick(self, *options: T) -> T:
+    def pick[T](self, *options: T) -> T:
         return options[self.below(len(options))]
 
     def near(self, *numbers: int) -> int:
@@ -124,7 +122,7 @@ class Trial:
         """Return the change events of the last command."""
         return [*map(self.context.changes.get, range(len(self.context.changes)))]
 
-    def query(self, query: Query[T]) -> T:
+    def query[T](self, query: Query[T]) -> T:
         """Evaluate *query* as for a remote client."""
         return query.decode_result(evaluate_query(encode_query(query), self.state, self.now, self.context.revision))
 

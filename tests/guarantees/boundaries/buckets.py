@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from huton._api.bucket_view import BucketView
 from huton._api.transaction_bucket import TransactionBucket
@@ -39,8 +39,6 @@ from huton.sim.workloads.app.commands import CONDITIONS, OPERATIONS, execute
 from huton.sim.workloads.app.history import Failed, outcome_of
 from huton.sim.workloads.app.model import BUCKETS, KEYS, BucketModel, StoreModel, TransactionModel, read_store
 from tests.guarantees.boundaries.base import Trial
-
-R = TypeVar("R")
 
 
 class _AimedDraw(Draw):
@@ -187,7 +185,7 @@ class BucketTrial(Trial):
             bucket.get(b"absent")
         self.expect("whether the next read conflicts", buffer.changed is not None, has_changed)
 
-    def query_at(self, query: Query[R], revision: int = 0) -> R:
+    def query_at[R](self, query: Query[R], revision: int = 0) -> R:
         return self.query(query)
 
     query_local = query_at

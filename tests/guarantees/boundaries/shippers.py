@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from itertools import pairwise
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -35,8 +35,6 @@ from huton.sim.option_types import MS
 from huton.sim.workloads.archive import HISTORY
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS
 from tests.guarantees.boundaries.base import Trial
-
-T = TypeVar("T")
 
 POLL_NS: Final = 25 * MS
 INTERVAL: Final = 4
@@ -372,7 +370,7 @@ class _Member:
     async def sleep(self, duration_ns: int) -> None:
         await CallbackFuture[None](lambda resume: self._trial.timers.append((self.now() + duration_ns, resume)))
 
-    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+    async def run_blocking[T](self, function: Callable[[Callable[[], object]], T]) -> T:
         return function(lambda: None)
 
     def open_snapshot(self) -> object:

@@ -9,7 +9,7 @@ For example:
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from huton.core.kv.commands import VALUE_BYTES_MAX
 from huton.core.kv.machine import KeyValueMachine
@@ -21,8 +21,6 @@ from huton.core.storage.overlay import Overlay
 from tests.core.storage.dict_state import DictState
 
 __all__ = ["FakeBackend", "run_now"]
-
-T = TypeVar("T")
 
 
 class FakeBackend:
@@ -99,7 +97,7 @@ class FakeBackend:
         self.change_history.restore(self.revision)
 
 
-def run_now(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_now[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run *coroutine* to completion and return its result. It must not suspend."""
     try:
         coroutine.send(None)

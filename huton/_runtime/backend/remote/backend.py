@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import msgspec
@@ -36,9 +36,6 @@ from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery
 from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import Fenced, InvalidRequest, NoLeader, NotShared, Overloaded, PermissionDenied
-
-R = TypeVar("R")
-
 
 READY_RETRY_S_MIN: Final = 0.001
 READY_RETRY_S_MAX: Final = 0.1
@@ -123,7 +120,7 @@ class RpcBackend:
         data = _invalidate_fences(data, revoked) if revoked else data
         return self.connection.client.write(data, keeps_retrying=isinstance(command, RetriedCommand))
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
         if (result := self.try_query(query, since)) is not DECLINED:
             await self.checkpoint()
@@ -136,12 +133,12 @@ class RpcBackend:
             self._confirmation = Confirmation(started_at, client.calls.revision)
         return query.decode_result(data)
 
-    def query_at(self, query: Query[R], revision: int | None) -> R:
+    def query_at[R](self, query: Query[R], revision: int | None) -> R:
         if (result := self.try_query(query, revision)) is not DECLINED:
             return result
         return query.decode_result(self.connection.query_blocking(encode_query(query), revision))
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         """Evaluate *query* on the node's local state, which includes every write that this client has already seen."""
         mapped_reader = self.connection.mapped_reader
         if mapped_reader is None:
@@ -176,7 +173,7 @@ class RpcBackend:
     def has_direct_queries(self) -> bool:
         return self.connection.mapped_reader is not None
 
-    def try_query(self, query: Query[R], min_revision: int | None) -> R | Declined:
+    def try_query[R](self, query: Query[R], min_revision: int | None) -> R | Declined:
         """Like ``try_get``, for the result of *query*."""
         connection = self.connection
         mapped_reader, client = connection.mapped_reader, connection.client

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import msgspec
 import trio
@@ -14,8 +14,6 @@ from huton._runtime.node.system import system_clock
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.queries import Query, encode_query
 from huton.errors import HutonError, NoLeader, NotShared, ViewExpired
-
-R = TypeVar("R")
 
 DIRECT_NS: int = 2_000_000
 """For this long after a reply, a view may read directly. Only a request shows that it has expired or was lost."""
@@ -45,7 +43,7 @@ class RpcSnapshot:
     def state(self) -> NoReturn:
         raise NotShared("the raw state is available only in the node's own process: read through buckets instead")
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         self._guard.check_process()
         if self._error is not None:
             raise self._error.with_traceback(None)
@@ -53,7 +51,7 @@ class RpcSnapshot:
         self._replied_at = self._now()
         return query.decode_result(reply)
 
-    def try_current(self, query: Query[R]) -> R | Declined:
+    def try_current[R](self, query: Query[R]) -> R | Declined:
         reader = self._connection.mapped_reader
         is_usable = self._error is None and self._guard.is_open and self._now() < self._replied_at + DIRECT_NS
         return reader.try_query(query, self.revision) if is_usable and reader is not None else DECLINED

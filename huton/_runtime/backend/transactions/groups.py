@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 import trio
@@ -53,7 +53,7 @@ REFUSALS: Final = (CommandFailed, InvalidRequest, NotUpgraded, PermissionDenied,
 
 CLOSED_MESSAGE: Final = "the node was closed; the write may have happened"
 
-JobOptions: TypeAlias = tuple[bytes, JobSettings, int, int]
+type JobOptions = tuple[bytes, JobSettings, int, int]
 """The queue, the settings, the delay and the priority of a ``PutJobs``."""
 
 

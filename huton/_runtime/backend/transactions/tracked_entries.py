@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
-
-E = TypeVar("E")
 
 # Any, throughout this module: ``KeyValue``, its subclass for collections, and the ``Entry`` of a coded bucket.
 
@@ -36,7 +34,7 @@ class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
         ttl: float = self._plain.ttl
         return ttl
 
-    def _convert(self, function: Callable[[Any], E]) -> E:
+    def _convert[E](self, function: Callable[[Any], E]) -> E:
         """Return ``function(entry)`` as a tracked entry, without reading the TTL."""
         return track(function(self._plain), self._note_read)
 
@@ -54,7 +52,7 @@ class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
         return itemgetter(0), ((self._plain,),)  # A copy is a plain entry.
 
 
-def track(entry: E, note_read: Callable[[], object]) -> E:
+def track[E](entry: E, note_read: Callable[[], object]) -> E:
     """Return an instance of the class of *entry* that equals it, and calls *note_read* when its TTL is accessed."""
     kind: Any = type(entry)
     tracked_class, slots = _tracked_class(kind)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import msgspec
@@ -28,8 +28,6 @@ from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied,
 if TYPE_CHECKING:  # Clients load this module too.
     from huton._runtime.backend.replica_backend import ReplicaBackend
 
-T = TypeVar("T")
-C = TypeVar("C", PutJobs, DeleteJobs, ChangeLimits)
 
 DAMAGE_ERRORS: Final = (
     ValueError,
@@ -111,7 +109,7 @@ class Runs:
         self._bucket: Final = bucket
         self._now: Final = now
 
-    async def transact(self, change: Callable[[RunStore], T]) -> T:
+    async def transact[T](self, change: Callable[[RunStore], T]) -> T:
         for _ in range(TRIES - 1):
             with suppress(Conflict):
                 return await self._transact_once(change)
@@ -122,7 +120,7 @@ class Runs:
             command = _checked(DeleteJobs(queue.encode(), (job_id,)))
         await submit(self._backend, command, JobsResult)
 
-    async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
+    async def _transact_once[T](self, change: Callable[[RunStore], T]) -> T:
         buffer = TransactionBuffer(self._backend, None)
         await buffer.begin()
         if not self._backend.is_remote:
@@ -132,7 +130,7 @@ class Runs:
         await buffer.commit()
         return result
 
-    def _apply(self, change: Callable[[RunStore], T], buffer: TransactionBuffer) -> T:
+    def _apply[T](self, change: Callable[[RunStore], T], buffer: TransactionBuffer) -> T:
         with _reporting_damage():
             return change(RunStore(_Transaction(buffer), self._bucket, self._now, _Transaction.change_limit))
 
@@ -149,7 +147,7 @@ def _reporting_damage() -> Iterator[None]:
         raise InvalidRequest(f"a record is damaged: {error!a:.300}") from error
 
 
-def _checked(command: C) -> C:
+def _checked[C: (PutJobs, DeleteJobs, ChangeLimits)](command: C) -> C:
     """Check the bounds of a command whose fields come from a stored record."""
     COMMAND_DECODER.decode(encode_command(command))
     return command

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from huton._runtime.backend.replica_backend import LocalReplica, ReplicaBackend
 from huton._runtime.backend.submit import linearizable_state
@@ -15,8 +15,6 @@ from huton._util.pacing import pace
 from huton.core.kv.queries import Query, ReadContext
 from huton.core.statemachine import StateReader
 
-T = TypeVar("T")
-
 
 class LocalRuns(Runs):
     """Reads in slices, because a workflow with thousands of steps would otherwise delay the node's heartbeats."""
@@ -25,7 +23,7 @@ class LocalRuns(Runs):
         super().__init__(ReplicaBackend(replica), bucket, now)
         self._replica: Final = replica
 
-    async def _transact_once(self, change: Callable[[RunStore], T]) -> T:
+    async def _transact_once[T](self, change: Callable[[RunStore], T]) -> T:
         def prepare(reader: StateReader) -> tuple[TransactionBuffer, T]:
             buffer = TransactionBuffer(_FixedStateBackend(self._replica, reader), None)
             buffer.is_open = True
@@ -44,6 +42,6 @@ class _FixedStateBackend(ReplicaBackend):
         super().__init__(replica)
         self._context: Final = ReadContext(reader, reader.cluster_time)
 
-    def query_at(self, query: Query[T], revision: int) -> T:
+    def query_at[T](self, query: Query[T], revision: int) -> T:
         pace()
         return query.evaluate(self._context)

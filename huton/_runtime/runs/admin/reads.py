@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from operator import itemgetter
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import attrs
 import msgspec
@@ -44,9 +44,6 @@ from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.core.kv.queues.reads import get_mark, scan_queue_names
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, WrongType
-
-T = TypeVar("T")
-R = TypeVar("R", Call, State, Step)
 
 INDEXES_PREFIX: Final = index_prefix("").removesuffix("/").encode()
 INDEX_KEY: Final = re.compile(rb"[0-9]{16}/[0-9a-f]{32}")
@@ -496,7 +493,7 @@ def _add_steps(
     return None
 
 
-def _decode(kind: type[R], record: bytes) -> R:
+def _decode[R: (Call, State, Step)](kind: type[R], record: bytes) -> R:
     """Like ``kind.decode``, but also check the fields' types."""
     try:
         decoded = _convert(json.loads(record_value(record)), kind)
@@ -508,7 +505,7 @@ def _decode(kind: type[R], record: bytes) -> R:
     return decoded
 
 
-def _convert(value: object, kind: type[T]) -> T:
+def _convert[T](value: object, kind: type[T]) -> T:
     try:
         return msgspec.convert(value, kind)
     except (msgspec.ValidationError, OverflowError) as error:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 from asgiref.sync import iscoroutinefunction, sync_to_async
@@ -35,7 +35,6 @@ from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Ou
 
 log = get_logger("huton.contrib.django.worker")
 
-T = TypeVar("T")
 
 REFUND_WAIT_S: Final = 5.0
 """How long a task's previous worker has to report back after an outage. It has at most the duration of a lease."""
@@ -231,7 +230,7 @@ def _like_a_request() -> Iterator[None]:
         close_caches()
 
 
-def _persist(attempt: Attempt, request: Callable[[], T]) -> T:
+def _persist[T](attempt: Attempt, request: Callable[[], T]) -> T:
     return complete(attempt.persist(BLOCKING, partial(BLOCKING.offload, request)))
 
 

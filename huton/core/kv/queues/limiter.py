@@ -36,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -44,8 +44,6 @@ from huton.core.kv.queues.fields import PRIORITY_MAX, TIME_BIAS
 from huton.core.kv.queues.limit_changes import Rules
 from huton.core.kv.trees.tree import Tree
 from huton.core.statemachine import StateWriter
-
-T = TypeVar("T")
 
 BLOCKED: Final = 5
 TIMERS: Final = 6
@@ -164,7 +162,7 @@ _decode_holder: Final = msgspec.msgpack.Decoder(Holder).decode
 _decode_pool: Final = msgspec.msgpack.Decoder(Pool).decode
 
 
-class _Records(dict[bytes, T | None], Generic[T]):
+class _Records[T](dict[bytes, T | None]):
     """The records with *prefix* that a command has read. It changes them in place, and deletes one with None."""
 
     def __init__(self, state: StateWriter, prefix: bytes, decode: Callable[[bytes], T]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from huton.core.kv.bucket_writer import BucketWriter
 from huton.core.kv.keyspace import record_expiry, record_kind, wrong_type
@@ -19,8 +19,6 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
-
-T = TypeVar("T", bound=Tree)
 
 _MASK: Final = (1 << 64) - 1
 
@@ -134,11 +132,11 @@ class CallContext:
             self.environment.meter.hits += 1
         return record
 
-    def open(self, key: bytes, type: CollectionType[T]) -> T:
+    def open[T: Tree](self, key: bytes, type: CollectionType[T]) -> T:
         """Return the first tree of the collection at *key*. See ``collection``."""
         return cast("T", self.collection(key, type).trees[0])
 
-    def collection(self, key: bytes, type: CollectionType[T]) -> Collection:
+    def collection[T: Tree](self, key: bytes, type: CollectionType[T]) -> Collection:
         """Return the collection at *key*, which is empty if the key is absent. The same key gives the same object.
 
         Changes are saved when the command ends. That creates the key, or deletes it if no element is left.
@@ -156,7 +154,7 @@ class CallContext:
             raise wrong_type(collection.type.tag, type.tag)
         return collection
 
-    def replace(self, key: bytes, type: CollectionType[T]) -> T:
+    def replace[T: Tree](self, key: bytes, type: CollectionType[T]) -> T:
         """Return the first tree of a new collection, which replaces the value and the TTL of *key* at the end.
 
         If the command has already opened *key*, that collection stays readable, but the command must not change it.

@@ -13,7 +13,7 @@ as ``strings.py``.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 
@@ -28,7 +28,6 @@ Words = Sequence[bytes]
 CommandFunction = Callable[[Any, Words], Reply]
 """A command's implementation. Its first argument is a ``CallContext``, whose module imports this one."""
 
-F = TypeVar("F", bound=CommandFunction)
 
 # The values of ``TableRow.flags``, as Redis' COMMAND reports them.
 READ: Final = ("readonly", "fast")
@@ -101,7 +100,7 @@ TABLE: Final[dict[bytes, TableRow]] = {}
 """The commands by upper-case name. Importing ``huton.core.kv.commands`` fills the table."""
 
 
-def command(  # noqa: PLR0917  # the columns of Redis' command table
+def command[F: CommandFunction](  # noqa: PLR0917  # the columns of Redis' command table
     group: str,
     name: bytes,
     arity: int,

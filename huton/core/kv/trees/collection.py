@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from huton.core.kv.keyspace import ELEMENT_OVERHEAD_BYTES, SUMMARY, TYPE_NAMES, record_length, value_size
 from huton.core.kv.trees.pages import Body, Page, PageStore, decode_body, encode_body
@@ -12,13 +12,11 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateWriter
 
-T = TypeVar("T", bound=Tree)
-
 COLLECTION_TYPES: Final[dict[int, CollectionType[Tree]]] = {}
 """The types of collections by their tags."""
 
 
-class CollectionType(Generic[T]):
+class CollectionType[T: Tree]:
     """A type of collection. Creating the object registers the type.
 
     Attributes:
@@ -36,7 +34,7 @@ class CollectionType(Generic[T]):
         self.tree_classes: tuple[type[Tree], ...] = (first, *others)
         self.keeps_empty = keeps_empty
         self.element_trees = len(self.tree_classes)
-        COLLECTION_TYPES[self.tag] = self  # type: ignore[assignment]  # the registry needs only the base class
+        COLLECTION_TYPES[self.tag] = self
 
     def backup_metadata(self, metadata: bytes, cluster_time: int) -> bytes:
         """Return the form in which a backup made at *cluster_time* holds a collection's *metadata*.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from huton.core.lua.numbers import truncate
 from huton.core.lua.operators import to_number, to_string
@@ -19,7 +19,6 @@ _BUILTIN_DEPTH: Final = 30
 _EXPECTED: Final = {"n": "number", "i": "number", "s": "string", "t": "table", "f": "function"}
 
 Implementation = Callable[..., list[Value]]
-F = TypeVar("F", bound=Implementation)
 
 
 class BadArgument(Exception):
@@ -103,7 +102,7 @@ class Library:
         self.table = Table.of({name.encode(): value for name, value in constants.items()})
         self.table.is_read_only = True
 
-    def function(self, name: str, signature: str) -> Callable[[F], F]:
+    def function[F: Implementation](self, name: str, signature: str) -> Callable[[F], F]:
         """Return a decorator that adds a function to the library. ``Builtin`` describes the *signature*."""
 
         def decorate(implementation: F) -> F:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from inspect import Parameter, signature
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, get_args
 
 import attrs
 import msgspec
@@ -16,8 +16,6 @@ from huton.sim.option_types import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.commands import packed_expiry
 from huton.sim.workloads.app.model import BUCKETS, KEYS, LONG_KEYS, NEVER, BucketModel, Stored, StoreModel
-
-T = TypeVar("T")
 
 VALUES: Final = (b"", b"0", b"7", b"-3", b"07", b"1.50", b"%d" % INTEGER_MAX, b"%d" % (INTEGER_MAX + 1), b"x" * 60)
 TTLS_NS: Final = (1, 20 * MS, 100 * MS, 300 * MS, SECOND, 3 * SECOND, 3600 * SECOND)
@@ -86,7 +84,7 @@ class Draw:
             self._numbers = list(self._series(self._refills))
         return self._numbers.pop() % stop
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         """Return one of *options*."""
         return options[self.below(len(options))]
 
@@ -148,7 +146,7 @@ class Draw:
             return attrs.evolve(call, args=value)
         return attrs.evolve(call, kwargs={**call.kwargs, name: value})
 
-    def struct(self, kind: type[T]) -> T:
+    def struct[T](self, kind: type[T]) -> T:
         """Return a command or a condition of the class *kind*."""
         fields = {
             field.name: (FIELDS.get(f"{kind.__name__}.{field.name}") or FIELDS[field.name])(self)

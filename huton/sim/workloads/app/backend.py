@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.submit import linearizable_state
@@ -22,9 +22,6 @@ from huton.sim.workloads.app.model import StoreModel
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
-
-
-R = TypeVar("R")
 
 
 class AmbiguousWrite(Exception):
@@ -103,19 +100,19 @@ class AppProcess(ProcessBackend):
 class EncodingBackend(ReplicaBackend):
     """A backend that encodes each query and its result, and applies the size limits for remote clients."""
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         if min_revision is None or self.replica.revision < min_revision:
             await linearizable_state(self.replica)
         return self.query_local(query)
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         replica = self.replica
         state = replica.state()
         changes = partial(changed_keys, replica.change_history, state)
         encoded = evaluate_query(encode_query(query), state, replica.cluster_time, replica.revision, changes)
         return query.decode_result(encoded)
 
-    def query_at(self, query: Query[R], revision: int) -> R:
+    def query_at[R](self, query: Query[R], revision: int) -> R:
         return self.query_local(query)
 
 
@@ -126,5 +123,5 @@ class PinnedReader:
         self._context = ReadContext(state, now)
         self.close = state.close
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         return query.evaluate(self._context)

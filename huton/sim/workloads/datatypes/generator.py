@@ -12,11 +12,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from huton.sim.workloads.datatypes.invalid import INVALID_COMMANDS
-
-T = TypeVar("T")
 
 BUCKETS: Final = (b"types1", b"types2")
 
@@ -228,7 +226,7 @@ class CommandGenerator:
         self.key_count = 0
         self.long_keys = False
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         """Return one of *options*."""
         return options[self.below(len(options))]
 

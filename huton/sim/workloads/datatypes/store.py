@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy
 from fnmatch import fnmatchcase
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 import msgspec
 
 from huton.sim.workloads.datatypes.generator import BUCKETS
-
-T = TypeVar("T")
 
 NEVER: Final = 1 << 128
 """The expiry time of a key without a TTL."""
@@ -238,7 +236,7 @@ MODELS: Final[dict[str, Callable[..., object]]] = {}
 """For each command, the function that takes a ``ModelCall`` and the arguments, and returns the reply."""
 
 
-def models(names: str) -> Callable[[T], T]:
+def models[T](names: str) -> Callable[[T], T]:
     """Return a decorator that makes a function the model of the commands *names*, which are separated by spaces."""
 
     def register(function: Any) -> Any:
@@ -272,7 +270,7 @@ def split_keys(arguments: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[by
     return arguments[1:stop], arguments[stop:]
 
 
-def span(items: Sequence[T], first: bytes, last: bytes) -> list[T]:
+def span[T](items: Sequence[T], first: bytes, last: bytes) -> list[T]:
     """Return the *items* from the index *first* to the index *last*. Negative indexes count from the end."""
     low, high = [int(index) + len(items) * (int(index) < 0) for index in (first, last)]
     return [item for index, item in enumerate(items) if low <= index <= high]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton.core.kv import queries
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-
-R = TypeVar("R")
 
 FOREVER_NS: Final = 3_600 * SECOND
 """A wait that outlasts every run."""
@@ -130,7 +128,7 @@ class JobBackend(EncodingBackend):
         self.results: Final[list[Any]] = []
         self.clock: Final = SimpleNamespace(utc=lambda: process.cluster_time)
 
-    def query_local(self, query: Query[R]) -> R:
+    def query_local[R](self, query: Query[R]) -> R:
         result, process = super().query_local(query), self.process
         if not isinstance(query, QUEUE_QUERIES):
             return result

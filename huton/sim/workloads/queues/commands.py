@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from huton._runtime.backend.submit import submit, submit_transaction
 from huton.core.kv import queries
@@ -22,8 +22,6 @@ from huton.sim.options import MS
 from huton.sim.workloads.queues.backend import JobBackend, JobProcess
 from huton.sim.workloads.queues.check import EFFECTS_BUCKET
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE, random_limit_command
-
-T = TypeVar("T")
 
 QUEUE_NAMES: Final = (b"mail", b"mail", b"mail", b"mail/bulk", b"video")
 """The queues, by frequency. One name is a prefix of another."""
@@ -65,7 +63,7 @@ class QueueUser:
         self._label = label.encode()
         self._draw = draw
 
-    def _pick(self, *options: T) -> T:
+    def _pick[T](self, *options: T) -> T:
         return options[self._draw(len(options))]
 
     def _value(self) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from huton.core.kv.queries import HoldersQuery, LimitsQuery, ReadContext, SlotHoldersQuery, UnblockedJobsQuery
 from huton.core.kv.queues.audit import audit_queues
@@ -23,8 +23,6 @@ from huton.core.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, 
 from huton.core.statemachine import StateReader
 from huton.sim.options import MS
 
-T = TypeVar("T")
-
 LIMITED_QUEUE: Final = b"limited"
 HOLDERS: Final = 12
 
@@ -32,7 +30,7 @@ HOLDERS: Final = 12
 def random_limit_command(state: StateReader, draw: Callable[[int], int]) -> QueueCommand:
     """Return a command that is likely to have an effect on *state*. *draw* returns a number below its argument."""
 
-    def pick(*options: T) -> T:
+    def pick[T](*options: T) -> T:
         return options[draw(len(options))]
 
     def change() -> LimitChange:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._runtime.rpc.errors import decode_error
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from huton.core.replica import CommandSource
     from huton.sim.base_world import BaseWorld
     from huton.sim.workloads.remote.rpc import SimRpcClient
-
-
-R = TypeVar("R")
 
 
 class RpcTransactionBackend:
@@ -42,10 +39,10 @@ class RpcTransactionBackend:
         self._calls = client.calls
         self._local_query_count = 0
 
-    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+    async def query[R](self, query: Query[R], min_revision: int | None = None) -> R:
         return query.decode_result(await self._query(encode_query(query)))
 
-    def query_at(self, query: Query[R], revision: int) -> R:
+    def query_at[R](self, query: Query[R], revision: int) -> R:
         return query.decode_result(self._query_local(encode_query(query), revision))
 
     async def wait_for_cluster(self) -> None:
