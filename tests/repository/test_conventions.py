@@ -826,7 +826,7 @@ def bound_names(tree: ast.Module) -> Iterator[str]:
                 yield from (alias.asname or alias.name for alias in aliases)
             case ast.Assign(targets=targets):
                 yield from (name.id for target in targets for name in ast.walk(target) if isinstance(name, ast.Name))
-            case ast.AnnAssign(target=ast.Name(id=name)):
+            case ast.AnnAssign(target=ast.Name(id=name)) | ast.TypeAlias(name=ast.Name(id=name)):
                 yield name
 
 
