@@ -457,7 +457,7 @@ TransactionBucketProtocol TransactionProtocol TransactionsProtocol WatchProtocol
 | A program uses | It gets |
 |---|---|
 | `time`, `datetime`, timeouts, sleeps | Virtual time, from the beginning of 2026 |
-| `random`, `uuid4`, `secrets`, `os.urandom` | Values derived from the seed |
+| `random`, `uuid4`, `uuid7`, `secrets`, `os.urandom` | Values derived from the seed |
 | Threads, thread pools, `to_thread` | Simulated threads. One runs until it waits, and the seed picks the next |
 | Locks, events, conditions, semaphores, queues | Waits in virtual time |
 | SQLite, also through aiosqlite or SQLAlchemy | Waits in virtual time. A crash rolls back and unlocks |

@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from itertools import product
 from math import isfinite
 from operator import attrgetter
-from typing import Any, Final, get_args, is_typeddict
+from typing import Any, Final, TypeAliasType, get_args, is_typeddict
 
 import attrs
 import msgspec
@@ -67,9 +67,12 @@ class TypedCodec:
             raise TypeError(
                 "expected a dataclass, an attrs class, a msgspec.Struct, a pydantic model or a type such as list[int]"
             )
-        self._class = value_type if is_checked_class(value_type) else None
-        if is_model(value_type):  # Page[int] is a subclass of Page, but must accept a Page.
-            self._class = value_type.__pydantic_generic_metadata__["origin"] or value_type
+        named = value_type
+        while isinstance(named, TypeAliasType):
+            named = named.__value__
+        self._class = named if is_checked_class(named) else None
+        if is_model(named):  # Page[int] is a subclass of Page, but must accept a Page.
+            self._class = named.__pydantic_generic_metadata__["origin"] or named
         choice, _, self._format = name.rpartition("-")
         self._name, self._type, self._is_json = name, value_type, self._format == "json"
         self._is_plain, self._is_exact = choice == "plain", choice == "exact"

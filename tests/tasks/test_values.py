@@ -11,7 +11,7 @@ import sys
 import threading
 import zlib
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -166,6 +166,9 @@ def nest(inner):
         lambda kind, value, _: (dict[str, kind], {"a": value}),
         lambda kind, value, key: (dict, {key: value, "1": 1}),
         lambda kind, value, key: (dict, OrderedDict({key: value})),
+        lambda kind, value, _: (frozendict[str, kind], frozendict(a=value)),
+        lambda kind, value, key: (frozendict, frozendict({key: value})),
+        lambda kind, value, _: (Mapping[str, kind], frozendict(a=value)),
         lambda kind, value, key: (Row, {"day": DAY, "note": value}),
         lambda kind, value, key: (Box, Box(value)),
         lambda kind, value, key: (Box, Crate(value, 2)),

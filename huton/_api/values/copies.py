@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any
 
@@ -53,10 +53,14 @@ def check_copy(value: Any, decoded: Any, kind: Any, format_name: str) -> None:
                     problem = f"pydantic writes a {own.kind.__name__} as the declared {layout.kind.__name__}"
                     raise _refusal(problem, (own.kind, name), "declare the subclass", format_name)
             pairs += [(fields.get(name), it) for name, it in copies.items() if name in layout.visible]
-        elif isinstance(part, dict) and not (is_model(layout.kind) or is_pydantic_dataclass(layout.kind)):
+        elif isinstance(part, dict | frozendict) and not (is_model(layout.kind) or is_pydantic_dataclass(layout.kind)):
             copies = layout.fields(copy)
             pairs += [(it, copies.get(name)) for name, it in layout.texts(part).items()]
-        elif isinstance(part, dict) and _declared_classes(layout.kind)[0] and (key := _unwritten_key(part, copy)):
+        elif (
+            isinstance(part, dict | frozendict)
+            and _declared_classes(layout.kind)[0]
+            and (key := _unwritten_key(part, copy))
+        ):
             problem = f"a dict stands for a {layout.kind.__name__}"
             raise _refusal(problem, (layout.kind, key), "pass an instance of that class", format_name)
 
@@ -93,7 +97,7 @@ def _declared_classes(kind: Any) -> tuple[bool, list[type]]:
     return any(map(has_rules, [*models, *filter(is_pydantic_dataclass, classes)])), models
 
 
-def _unwritten_key(data: dict[Any, Any], record: Any) -> str | None:
+def _unwritten_key(data: Mapping[Any, Any], record: Any) -> str | None:
     """Return a key of *data* with a word or number that pydantic does not write for *record*, which *data* has made."""
     convert = partial(sys.modules["pydantic_core"].to_jsonable_python, by_alias=False, fallback=str, bytes_mode="hex")
     written = words_of(convert(record))

@@ -67,7 +67,7 @@ def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind
         return conform(value, inner)
     if is_record(origin):
         return _conform_record(value, kind, origin)
-    if issubclass(origin, abc.Mapping) and isinstance(value, dict):
+    if issubclass(origin, abc.Mapping) and isinstance(value, dict | frozendict):
         return _conform_dict(value, kind, origin)
     if isinstance(value, _COLLECTIONS) and any(issubclass(each, origin) for each in _COLLECTIONS if _is_abc(origin)):
         return _conform_items(value, kind, origin)
@@ -108,9 +108,9 @@ def _conform_record(value: Any, kind: Any, origin: type) -> Any:
         try:
             return _convert(value, kind)
         except Unstorable:
-            if not waives_validators() or is_model(origin) or not isinstance(value, dict):
+            if not waives_validators() or is_model(origin) or not isinstance(value, dict | frozendict):
                 raise
-            return _build_record(value, origin)
+            return _build_record(dict(value), origin)
     if is_model(origin) or (layout := layout_of(type(value))) is None:  # pydantic has checked a model.
         return value
     fields = {name: each for name, each in layout.fields(value).items() if name in layout.visible}
@@ -129,9 +129,13 @@ def _build_record(data: dict[str, Any], kind: type) -> Any:
     return layout.build({name: load_json(it, types[name]) for name, it in layout.texts(data).items()}, None, True)
 
 
-def _conform_dict(value: dict[Any, Any], kind: Any, origin: Any) -> Any:
+def _conform_dict(value: dict[Any, Any] | frozendict[Any, Any], kind: Any, origin: Any) -> Any:
     key_type, item_type, *_ = *get_args(kind), Any, Any
-    if type(value) is not dict and (get_origin(item_type) or item_type) in (*_COLLECTIONS, abc.Sequence):
+    if (
+        isinstance(value, dict)
+        and type(value) is not dict
+        and (get_origin(item_type) or item_type) in (*_COLLECTIONS, abc.Sequence)
+    ):
         value = dict(dict.items(value)) if hasattr(type(value), "getlist") else value  # Form data holds lists.
     check_container(value)
     types: abc.Mapping[str, Any] = {}
@@ -146,7 +150,7 @@ def _conform_dict(value: dict[Any, Any], kind: Any, origin: Any) -> Any:
         return value
     if len(new := dict(zip(keys, items, strict=True))) < len(value) and not is_typed:
         raise Unstorable("two keys become the same key: give all keys their declared type")
-    return new
+    return frozendict(new) if isinstance(value, frozendict) else new
 
 
 def _conform_key(key: Any, kind: Any) -> Any:

@@ -200,7 +200,7 @@ class _Merger:
             return stored.base
         if (layout := layout_of(type(value))) is not None:
             return self._merge_record(value, layout, expected, stored)
-        if isinstance(value, dict):
+        if isinstance(value, dict | frozendict):
             merged = self._merge_dict(value, expected, stored)
         elif type(value) in (list, tuple, deque, set, frozenset):
             merged = self._merge_items(value, expected, stored)
@@ -263,15 +263,14 @@ class _Merger:
             return ABSENT
         if all(type(each) is str for each in value.values()) and stored.text == {k: [v] for k, v in value.items()}:
             return value  # Form data shows one value for each key, but is encoded with lists.
-        merged = value.copy()
-        merged.clear()
+        merged = empty_like(value)
         for name, (key, part) in new.items():
             if name in own:
                 own_key, (text, item) = own[name]
                 merged[own_key] = self.merge(item, old[name][1] if old else Part(text, ABSENT), part)
             else:
                 merged[key] = part.base
-        return merged
+        return frozendict(merged) if isinstance(value, frozendict) else merged
 
     def _merge_items(self, value: Any, expected: Part, stored: Part) -> Any:
         is_set = isinstance(value, set | frozenset)
@@ -374,10 +373,17 @@ def items_of(part: Part) -> list[Part] | None:
     return None
 
 
+def empty_like(value: Any) -> Any:
+    """Return an empty dict of the class of *value*, with its settings. A ``frozendict`` gets a plain one."""
+    empty = {} if isinstance(value, frozendict) else value.copy()
+    empty.clear()
+    return empty
+
+
 def entries_of(part: Part) -> dict[str, tuple[Any, Part]] | None:
     """Return the decoded key and the item for each key in the text of a dict."""
     text, base = part
-    if not isinstance(text, dict) or not isinstance(base, dict):
+    if not isinstance(text, dict) or not isinstance(base, dict | frozendict):
         return None
     if base.keys() <= text.keys():  # A ``TypedDict`` ignores unknown keys.
         return {key: (key, Part(text[key], base[key])) for key in base}
@@ -391,8 +397,8 @@ def _is_shown(patch: Any, base: Any) -> bool:
     if patch[0] == "fields" and (layout := layout_of(type(base))) is not None:
         fields = layout.fields(base)
         return any(name in layout.visible and _is_shown(each, fields.get(name)) for name, each in patch[1].items())
-    if patch[0] == "items" and isinstance(base, list | tuple | dict):
-        sample = next(iter(base.values() if isinstance(base, dict) else base), None)
+    if patch[0] == "items" and isinstance(base, list | tuple | dict | frozendict):
+        sample = next(iter(base.values() if isinstance(base, dict | frozendict) else base), None)
         return any(_is_shown(each, sample) for _, each in patch[1])
     return True
 

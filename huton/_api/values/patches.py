@@ -60,7 +60,7 @@ TEXT_TYPES: Final[Mapping[str, Any]] = {
 """The classes that restore an instance from its ``str``."""
 
 _COLLECTIONS: Final[Mapping[str, Any]] = {kind.__name__: kind for kind in (list, tuple, set, frozenset, deque)}
-_DICTS: Final[Mapping[str, Any]] = {kind.__name__: kind for kind in (OrderedDict, Counter, dict)}
+_DICTS: Final[Mapping[str, Any]] = {kind.__name__: kind for kind in (OrderedDict, Counter, dict, frozendict)}
 _BINARY: Final[Mapping[str, Any]] = {kind.__name__: kind for kind in (bytes, bytearray, memoryview)}
 _TIMES: Final[Mapping[str, Any]] = {"datetime": datetime, "time": time}
 _SCALARS: Final = frozenset([NoneType, bool, int, float, str])
@@ -148,7 +148,7 @@ def check_container(value: Any) -> None:
             advice = f"values of a repeated key: pass {lists}"
     elif isinstance(value, getattr(sys.modules.get("http.cookies"), "Morsel", ())):
         advice = "the cookie's value: pass its .value"
-    elif isinstance(value, dict) and not _is_equal(value, dict(value.items())):
+    elif isinstance(value, dict | frozendict) and not _is_equal(value, dict(value.items())):
         advice = "what its items do not show: convert it to a dict"
     if advice is not None:
         raise Unstorable(f"a {kind.__name__} would lose {advice}")
@@ -314,13 +314,13 @@ class Patcher:
     def _diff_items(self, value: Any, base: Any) -> list[Any] | None:
         """Return the patches of the items, or None if the two are not containers of the same shape."""
         kind = type(base)
-        if not (kind is list or kind is tuple or isinstance(base, dict)):
+        if not (kind is list or kind is tuple or isinstance(base, dict | frozendict)):
             return None
         if not isinstance(value, kind) or len(value) != len(base):
             return None
         check_container(value)
         keys: Any = range(len(base))
-        if isinstance(base, dict):
+        if isinstance(base, dict | frozendict):
             keys = list(value)
             if (kind is dict and type(value) in (OrderedDict, Counter)) or keys != list(base):
                 return None
@@ -480,8 +480,10 @@ class Patcher:
         return record
 
     def _apply_items(self, pairs: list[Any], base: Any) -> Any:
-        if type(base) not in (list, tuple) and not isinstance(base, dict):
+        if type(base) not in (list, tuple) and not isinstance(base, dict | frozendict):
             return base
+        if isinstance(base, frozendict):
+            return frozendict(self._apply_items(pairs, dict(base)))
         items = copy.copy(base) if isinstance(base, dict) else dict(enumerate(base))
         for key, patch in {self._value(form): patch for form, patch in pairs}.items():  # Each item is copied once.
             if key in items:

@@ -125,7 +125,7 @@ def _normalize(value: Any, dumped: Any) -> object:
     if is_model(type(value)) and value.__pydantic_root_model__:
         return _normalize(value.root, dumped)
     if isinstance(dumped, dict):
-        is_dict = isinstance(value, dict) and len(value) == len(dumped)
+        is_dict = isinstance(value, dict | frozendict) and len(value) == len(dumped)
         parts = value.values() if is_dict else [getattr(value, name, None) for name in dumped]
         return dict(zip(dumped, map(_normalize, parts, dumped.values(), strict=False), strict=True))
     if isinstance(dumped, list) and isinstance(value, (list, tuple, deque, set, frozenset)):

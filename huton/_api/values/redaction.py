@@ -267,10 +267,12 @@ def _redact(value: Any, is_in_pydantic: bool) -> Any:
             if (redacted := _redact(changes.get(name, item), is_in_pydantic)) is not item:
                 changes[name] = redacted
         return layout.replace(value, changes) if changes else value
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         keys, items = list(value), list(value.values())
         new_keys, new_items = _redact(keys, is_in_pydantic), _redact(items, is_in_pydantic)
-        return value if new_keys is keys and new_items is items else dict(zip(new_keys, new_items, strict=True))
+        if new_keys is keys and new_items is items:
+            return value
+        return (frozendict if isinstance(value, frozendict) else dict)(zip(new_keys, new_items, strict=True))
     for container in (list, tuple, set, frozenset):
         if isinstance(value, container) and not _SCALARS.issuperset(map(type, value)):
             items = [_redact(item, is_in_pydantic) for item in value]
@@ -456,7 +458,7 @@ def items_of(value: Any) -> Any:
     """Return the parts of a container or an enum. Any other *value* has none."""
     if isinstance(value, Enum):
         return [value.value]
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return [*value, *value.values()]
     return value if isinstance(value, list | tuple | set | frozenset | deque) else ()
 
@@ -493,7 +495,7 @@ def _scalars(value: Any, kind: Any, in_models: bool = True) -> list[Any]:
             fields = layout.fields(part) if in_models or not is_model(own) else layout.texts(dump_model(part))
             names = layout.visible & getattr(layout_of(base), "visible", layout.visible)
             parts += [(it, _field_type(own, name, declared)) for name, it in fields.items() if name in names]
-        elif isinstance(part, dict):  # A serializer may drop the keys that have no data.
+        elif isinstance(part, dict | frozendict):  # A serializer may drop the keys that have no data.
             parts += [(each, declared) for pair in part.items() if has_data(pair[1]) for each in pair]
         elif isinstance(part, list | tuple | set | frozenset | deque):
             parts += [(item, declared) for item in items_of(part)]
@@ -519,7 +521,7 @@ def _spellings(scalar: Any) -> list[Any]:
 
 
 def has_data(value: Any) -> bool:
-    return value is not None and not (type(value) in (str, bytes, list, tuple, dict, set) and not value)
+    return value is not None and not (type(value) in (str, bytes, list, tuple, dict, frozendict, set) and not value)
 
 
 def is_equal(value: Any, other: Any) -> bool:
@@ -534,9 +536,9 @@ def _apply_masks(value: Any, dumped: Any, optional_keys: set[str]) -> Any:
         return dumped if type(value) is str and set(dumped) == {"*"} else value
     if isinstance(dumped, list) and type(value) in (list, tuple) and len(value) == len(dumped):
         return type(value)(_apply_masks(*pair, optional_keys) for pair in zip(value, dumped, strict=True))
-    if isinstance(dumped, dict) and type(value) is dict:
+    if isinstance(dumped, dict) and type(value) in (dict, frozendict):
         kept = [key for key in value if key in dumped or key not in optional_keys]
-        return {key: _apply_masks(value[key], dumped.get(key), optional_keys) for key in kept}
+        return type(value)({key: _apply_masks(value[key], dumped.get(key), optional_keys) for key in kept})
     return value
 
 

@@ -21,6 +21,7 @@ from huton._api.values.edits import (
     Part,
     agrees,
     check_seals,
+    empty_like,
     entries_of,
     fields_of,
     items_of,
@@ -79,7 +80,7 @@ def _may_convert_fields(kind: Any) -> bool:
 
 
 def _follow_dict(value: Any, stored: Part) -> Any:
-    if not isinstance(value, dict) or (entries := entries_of(stored)) is None:
+    if not isinstance(value, dict | frozendict) or (entries := entries_of(stored)) is None:
         return value
     try:
         keys = dict(zip(to_json(dict.fromkeys(value)), value, strict=True))
@@ -87,15 +88,16 @@ def _follow_dict(value: Any, stored: Part) -> Any:
         return value
     if not (keys.keys() <= entries.keys() or entries.keys() <= keys.keys()):  # The keys may have been converted.
         return value
-    new = value.copy()
-    new.clear()
+    new = empty_like(value)
     for name, key in keys.items():
         if name in entries:
             new[key] = _follow(value[key], entries[name][1])
     for name, (key, part) in entries.items():
         if name not in keys:
             new[key] = part.base
-    return value if len(new) == len(value) and all(new[key] is value[key] for key in value) else new
+    if len(new) == len(value) and all(new[key] is value[key] for key in value):
+        return value
+    return frozendict(new) if isinstance(value, frozendict) else new
 
 
 def _follow_items(value: Any, stored: Part) -> Any:

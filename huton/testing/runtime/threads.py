@@ -10,7 +10,7 @@ import queue
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, InterpreterPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from math import ceil
@@ -234,6 +234,8 @@ def is_busy(executor: ThreadPoolExecutor) -> bool:
 def _submit(
     real: Callable[..., Future[Any]], executor: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any
 ) -> Future[Any]:
+    if isinstance(executor, InterpreterPoolExecutor):
+        raise NotSimulated("a simulated program cannot use other interpreters: use a ThreadPoolExecutor in the test")
     if executor._shutdown:
         return real(executor, function)  # Raises the usual error.
     pool = _calling_process().local(_new_pools).setdefault(executor, _Pool())

@@ -162,6 +162,7 @@ def edited(value, kind, old, new, reader=None):
         (Box({7, DAY}), '"2031-01-15"', "7", Box({7})),
         (Box({DAY: 7, 2: (3,)}), "7", "8", Box({DAY: 8, 2: (3,)})),
         (Box({"a": DAY, "b": DAY}), '"a"', '"c"', Box({"c": "2031-01-15", "b": DAY})),
+        (Box(frozendict(a=DAY, b=7)), "7", "8", Box(frozendict(a=DAY, b=8))),
         (Box(Pair(DAY, 7)), "2031", "2032", Box(Pair(DAY.replace(2032), 7))),
         (Box(Pair(DAY, 7)), "7", '"x"', Box(["2031-01-15", "x"])),
         (Crate((7,)), "2031", "2032", Crate((7,), DAY.replace(2032))),
@@ -286,6 +287,7 @@ def test_a_hidden_field_reaches_no_other_item_of_a_replaced_tuple(place):
     [
         ((DAY, 7), Any, 1, 8, (DAY, 8)),
         ({"a": DAY, "b": DAY}, Any, "a", None, {"a": None, "b": DAY}),
+        (frozendict(a=DAY, b=DAY), Any, "a", None, frozendict(a=None, b=DAY)),
         (Crate((7,)), Box, "due", "2032-01-15", Crate((7,), DAY.replace(2032))),
         (Crate((7,)), Any, "content", [8], Crate((8,))),
         ([Path("a"), Path("b")], list[Path], 0, "c", [Path("c"), Path("b")]),

@@ -89,6 +89,8 @@ PLACES = [
     lambda kind, it: (dict[str, tuple[kind | None, int]], {"a": (it, 1)}),
     lambda _, it: (dict[str, Any], {"a": it}),
     lambda _, it: (dict[str, Any], {"a": (it,)}),
+    lambda kind, it: (frozendict[str, kind], frozendict(a=it)),
+    lambda _, it: (dict[str, Any], {"a": frozendict(a=it)}),
 ]
 
 
@@ -346,6 +348,7 @@ DECLARATIONS = [
     lambda kind, it: (TypedDict("Keys", {"item": kind}), {"item": it}),
     lambda kind, it: (list[NewType("New", kind)], [it]),
     lambda kind, it: (list[TypeAliasType("Alias", kind)], [it]),
+    lambda kind, it: (frozendict[str, kind], frozendict(a=it)),
     bounded,
 ]
 VAGUE_DECLARATIONS = [

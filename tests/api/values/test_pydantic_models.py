@@ -49,14 +49,18 @@ def test_values_that_cannot_be_read_back_are_refused(pydantic) -> None:
     class Login(pydantic.BaseModel):
         tries: int = 0
         passwords: tuple[pydantic.SecretStr, ...] = ()
+        tokens: frozendict[str, pydantic.SecretStr] = frozendict()
 
+    type Alias = Login
     for value, message in [
         ({"tries": 1}, "expected Login, got dict"),
-        (Login.model_construct(tries="many"), "valid integer"),
+        (Login.model_construct(tries="many"), "valid integer|Expected `int`"),
         (Login(passwords=["secret"]), "masks a SecretStr"),
+        (Login(tokens={"a": "secret"}), "masks a SecretStr"),
     ]:
-        with pytest.raises(huton.InvalidRequest, match=message):
-            make_coder(None, Login).encode(value)
+        for coder in (make_coder(None, Login), make_coder("plain-json", Login), make_coder(None, Alias)):
+            with pytest.raises(huton.InvalidRequest, match=message):
+                coder.encode(value)
 
 
 def test_equal_models_are_the_same_member_of_a_set(pydantic) -> None:

@@ -12,12 +12,14 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+import uuid
+from concurrent.futures import InterpreterPoolExecutor, ThreadPoolExecutor
+from types import ModuleType
 
 import msgspec
 import pytest
 
-from huton.testing import open_cluster
+from huton.testing import NotSimulated, open_cluster
 from huton.testing.runtime import wall_clock
 
 LATE_MODULE = """
@@ -34,6 +36,17 @@ lock = Lock()
 
 class Timer:
     clock = monotonic
+"""
+
+LAZY_MODULE = """
+lazy from sqlite3 import connect
+
+
+def now():
+    database = connect(":memory:")
+    (seconds,) = database.execute("select unixepoch()").fetchone()
+    database.close()
+    return seconds
 """
 
 
@@ -74,6 +87,47 @@ def test_a_thread_pool_runs_its_initializer() -> None:
         cluster.finished()
 
     assert seen == ["ada"]
+
+
+def test_a_pool_of_interpreters_is_refused() -> None:
+    with pytest.raises(NotSimulated, match="other interpreters"), open_cluster(nodes=1) as cluster:
+        cluster.start(lambda node: InterpreterPoolExecutor().submit(int), on="n1")
+        cluster.finished()
+
+
+def test_uuid7_follows_the_seed_and_the_virtual_time(monkeypatch) -> None:
+    monkeypatch.setattr(wall_clock, "HAS_TIME_MACHINE", False)
+
+    def run() -> list[uuid.UUID]:
+        ids = []
+        uuid.uuid7()  # The standard library remembers the time of this one.
+        with open_cluster(nodes=1) as cluster:
+            cluster.start(lambda node: ids.extend(uuid.uuid7() for _ in range(20)), on="n1")
+            cluster.finished()
+        return ids
+
+    ids = run()
+
+    assert ids == sorted(set(ids)) == run()
+    assert {each.version for each in ids} == {7}
+    assert 0 <= ids[-1].time / 1000 - wall_clock.START_UNIX_TIME_S < 60
+
+
+def test_a_lazy_import_that_is_resolved_between_runs_is_simulated(monkeypatch) -> None:
+    module, seen = ModuleType("lazy_database"), []
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    with monkeypatch.context() as patch:
+        patch.delitem(sys.modules, "sqlite3")  # Python resolves the name at once if the module is loaded.
+        exec(LAZY_MODULE, vars(module))
+    with open_cluster(nodes=1):
+        pass
+    module.now()
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start(lambda node: seen.append(module.now()), on="n1")
+        cluster.finished()
+
+    assert 0 <= seen[0] - wall_clock.START_UNIX_TIME_S < 60
 
 
 def patchable_state() -> list[object]:
