@@ -7,7 +7,7 @@ from datetime import date, datetime  # noqa: TID251  # reads no clock
 from decimal import Decimal
 from enum import EnumMeta
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, ReadOnly, Required, Union, get_args, get_origin
+from typing import Any, Final, Literal, Union, get_args, get_origin
 from uuid import UUID  # noqa: TID251  # creates no random id
 
 import msgspec
@@ -15,7 +15,7 @@ import msgspec
 from huton._api.typed_codec import inspect_type, read_aliases
 from huton._api.values.classes import field_types, is_url, layout_of
 from huton._api.values.pydantic_models import is_field_info, is_model, resolved_fields
-from huton._util.system.annotations import lazy_type
+from huton._util.system.annotations import unwrapped
 from huton.core.kv.indexes.fields import Kind
 
 # Any, throughout this module: the application's classes and defaults, and type expressions.
@@ -98,12 +98,10 @@ def leaf_types(annotation: Any) -> Iterator[Any]:
         parts = [type(each) for each in arguments]
     elif origin in (Union, UnionType):
         parts = list(arguments)
-    elif origin in (Annotated, Final, Required, NotRequired, ReadOnly):
-        parts = [arguments[0]]
     elif isinstance(annotation, EnumMeta):
         parts = [type(each.value) for each in annotation.__members__.values()]  # type: ignore[var-annotated]  # any enum
-    elif origin is None and (inner := lazy_type(annotation, "__supertype__") or lazy_type(annotation, "__value__")):
-        parts = [inner]  # A NewType or an alias.
+    elif (inner := unwrapped(annotation)) is not annotation:
+        parts = [inner]
     else:
         parts = []
         yield annotation

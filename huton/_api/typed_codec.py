@@ -17,12 +17,19 @@ from functools import lru_cache, partial
 from itertools import product
 from math import isfinite
 from operator import attrgetter
-from typing import Any, Final, TypeAliasType, get_args, is_typeddict
+from typing import Any, Final, get_args, get_origin, is_typeddict
 
 import attrs
 import msgspec
 
-from huton._api.values.classes import Classes, HiddenField, is_record, layout_of
+from huton._api.values.classes import (
+    EXTRA_ITEMS_ADVICE,
+    Classes,
+    HiddenField,
+    has_extra_items,
+    is_record,
+    layout_of,
+)
 from huton._api.values.copies import check_copy, count_secrets, with_field_defaults
 from huton._api.values.declared_types import from_json
 from huton._api.values.edits import Part, apply_to_text, check_seals, seal
@@ -40,6 +47,7 @@ from huton._api.values.redaction import (
 )
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
+from huton._util.system.annotations import bare_type
 
 TYPED_CODECS_MAX: Final = 256
 """How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
@@ -67,15 +75,14 @@ class TypedCodec:
             raise TypeError(
                 "expected a dataclass, an attrs class, a msgspec.Struct, a pydantic model or a type such as list[int]"
             )
-        named = value_type
-        while isinstance(named, TypeAliasType):
-            named = named.__value__
+        named = get_origin(named := bare_type(value_type)) or named
         self._class = named if is_checked_class(named) else None
         if is_model(named):  # Page[int] is a subclass of Page, but must accept a Page.
             self._class = named.__pydantic_generic_metadata__["origin"] or named
         choice, _, self._format = name.rpartition("-")
         self._name, self._type, self._is_json = name, value_type, self._format == "json"
         self._is_plain, self._is_exact = choice == "plain", choice == "exact"
+        self._may_lose_items = self._is_plain and has_extra_items(value_type)
         self._is_equality_exact = not self._is_exact and _is_equality_exact(info)  # ``==`` may skip a hidden field.
         self._details = _detail_getter(info)
         self._may_redact = may_redact(value_type)
@@ -124,6 +131,8 @@ class TypedCodec:
                 self._encode(value)  # Refuses a secret that would be lost.
             if self._may_lose_aliases and not is_equal(value, base) and self._encode_native(base) != data:
                 raise TypeError('pydantic writes an alias that it does not read: use alias=, or codec="json"')
+            if self._may_lose_items and not is_equal(value, base):
+                raise TypeError(EXTRA_ITEMS_ADVICE)
             return data
         if self._is_equality_exact and is_equal(value, base):
             if "pydantic.dataclasses" in sys.modules and self._encode(base) != data:
@@ -137,6 +146,8 @@ class TypedCodec:
         try:
             patch, to_text = quick_diff(value, base), _quick_text
         except Exception:
+            if isinstance(value, frozendict) and _has_non_finite_field(dict(value)):
+                value = dict(value)  # An index finds the field only in the patch of a dict.
             patch, to_text = self._find_patch(value, base, data, seals), _exact_text
         if (patch := patch if select is None else select(patch)) is None:
             return data

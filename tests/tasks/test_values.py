@@ -17,7 +17,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import reduce
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, ReadOnly, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -90,6 +90,22 @@ class Cell(msgspec.Struct, frozen=True):
     """Refuses ``object.__setattr__``."""
 
     item: Any
+
+
+@dataclass
+class Parcel[T]:
+    """A generic class."""
+
+    content: T
+
+
+type Many[T] = list[T]
+
+
+class Open(TypedDict, extra_items=float):
+    """Has the qualifiers that msgspec lacks."""
+
+    fixed: ReadOnly[date]
 
 
 class Row(TypedDict):
@@ -341,6 +357,11 @@ def test_form_data_arrives_with_all_its_values_or_is_refused():
         (dict[int, float], {"1": 2}, {1: 2.0}),
         (str, type("Safe", (str,), {})("<p>"), "<p>"),
         (Any, Counter("aa"), Counter("aa")),
+        (dict[str, Any], frozendict(a=1), {"a": 1}),
+        (frozendict[str, Any], {"a": 1}, frozendict(a=1)),
+        (Many[Box], [{"content": 1}], [Box(1)]),
+        (Parcel[Box], Parcel({"content": 1}), Parcel(Box(1))),
+        (Open, {"fixed": "2030-01-02", "other": 1}, {"fixed": DAY, "other": 1.0}),
     ],
 )
 def test_a_value_that_stands_for_its_declared_type_becomes_that_type(kind, value, expected):
@@ -355,6 +376,9 @@ def test_a_value_that_stands_for_its_declared_type_becomes_that_type(kind, value
         (Box, Box([object()]), r"at \.content\[0\]: an instance of object.*pickle"),
         (Row, {"note": 1}, "needs the key 'day'"),
         (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
+        (Many[int], ["a"], r"at \[0\]: expected int"),
+        (Parcel[int], Parcel("a"), r"at \.content: expected int"),
+        (Open, {"fixed": 1}, r"at \['fixed'\]: expected date"),
         (Literal["a"], "b", "correct the value"),
         (Any, [make_dataclass("Local", ["a"])(1)], r"at \[0\]: cannot find the class.*top level"),
     ],
@@ -362,6 +386,12 @@ def test_a_value_that_stands_for_its_declared_type_becomes_that_type(kind, value
 def test_a_refusal_names_the_path_and_a_remedy(kind, value, message):
     with pytest.raises(huton.InvalidRequest, match=message):
         dump("it", value, kind)
+
+
+@pytest.mark.parametrize("kind", [Parcel, Parcel[int], Annotated[Parcel, "a note"]])
+def test_a_codec_refuses_another_class_with_the_same_fields(kind):
+    with pytest.raises(huton.InvalidRequest, match="expected Parcel, got Crate"):
+        make_coder(None, kind).encode(Crate(1))
 
 
 def test_an_event_of_text_is_not_taken_for_base64():

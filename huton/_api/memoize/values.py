@@ -87,7 +87,7 @@ def encode(value: Any) -> bytes:  # noqa: PLR0911  # one for each type
         return _tagged(kind.__name__, *map(encode, value))
     if kind is set or kind is frozenset:
         return _tagged("set", *sorted(map(encode, value)))
-    if kind is dict:
+    if kind is dict or kind is frozendict:
         return _tagged("dict", *sorted(map(encode, value.items())))
     if isinstance(value, Enum):
         return _tagged("enum", encode((qualified_name(kind), value.name or value.value)))
@@ -150,6 +150,10 @@ class ExactEncoder:
         if kind is dict:
             # The tag differs even if the keys are sorted: up to 0.8.0, "dict" stood for every order.
             return _tagged("dict" if len(value) < 2 else "ordered dict", *map(self.encode, value.items()))
+        if kind is sentinel:
+            return _tagged("sentinel", encode(value.__module__), encode(value.__name__))
+        if kind is frozendict:
+            return _tagged("frozendict", *map(self.encode, value.items()))
         for depth, other in enumerate(self._enclosing):
             if other is value:
                 return _tagged("cycle", encode(depth))

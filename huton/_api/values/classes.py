@@ -11,7 +11,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from inspect import getattr_static
 from pathlib import PurePath
-from typing import Any, Final, get_args, get_origin, is_typeddict
+from typing import Any, Final, NoExtraItems, ReadOnly, get_args, get_origin, is_typeddict
 
 import attrs
 import msgspec
@@ -19,7 +19,12 @@ import msgspec
 from huton._api.values.pydantic_models import is_model, resolved_fields
 from huton._api.values.waivers import REJECTIONS, waives_validators
 from huton._moved import new_name
-from huton._util.system.annotations import attribute_types, lazy_type
+from huton._util.system.annotations import attribute_types, lazy_type, resolve
+
+EXTRA_ITEMS: Final = "**"
+"""The name under which ``field_types`` has the type of the undeclared keys of a ``TypedDict``."""
+
+EXTRA_ITEMS_ADVICE: Final = "a plain codec would drop the extra items of a TypedDict: use the default codec"
 
 CLASSES_MAX: Final = 1024
 """For how many classes the fields are cached. The least recently used one is dropped."""
@@ -291,10 +296,19 @@ class _ModelLayout(Layout):
 
 @_cached
 def field_types(kind: Any) -> Mapping[str, Any]:
-    """Return the annotations of the fields of a record or a ``TypedDict``."""
+    """Return the annotations of the fields of a record or a ``TypedDict``, including ``EXTRA_ITEMS``."""
     if is_model(kind):
         return {name: field.annotation for name, field in resolved_fields(kind).items()}
-    return attribute_types(kind)
+    types = {name: get_args(it)[0] if get_origin(it) is ReadOnly else it for name, it in attribute_types(kind).items()}
+    if (extra := getattr(kind, "__extra_items__", NoExtraItems)) is not NoExtraItems:
+        types[EXTRA_ITEMS] = resolve(kind, extra)
+    return types
+
+
+def has_extra_items(kind: Any) -> bool:
+    """Return whether *kind* mentions a ``TypedDict`` with ``extra_items``, which msgspec drops when it decodes."""
+    classes = [each for each in Classes(kind).mentioned() if isinstance(each, type)]
+    return any(hasattr(each, "__extra_items__") and EXTRA_ITEMS in field_types(each) for each in classes)
 
 
 def is_url(kind: type) -> bool:

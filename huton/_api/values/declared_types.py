@@ -7,15 +7,15 @@ import sys
 from collections import abc, deque
 from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NotRequired, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
-from huton._api.values.classes import Unstorable, field_types, is_record, is_same_class, layout_of
+from huton._api.values.classes import EXTRA_ITEMS, Unstorable, field_types, is_record, is_same_class, layout_of
 from huton._api.values.patches import TEXT_TYPES, at, check_container, from_text, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
 from huton._api.values.waivers import current_waiver, lenient_validator, waives_validators
-from huton._util.system.annotations import lazy_type
+from huton._util.system.annotations import unwrapped, with_arguments
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
@@ -52,19 +52,18 @@ def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind
     if type(value) is kind and (kind in (int, str, float, bool) or is_model(kind)):
         return value
     origin, arguments = get_origin(kind) or kind, get_args(kind)
-    if origin in (Annotated, Required, NotRequired, Final):
-        if any(isinstance(each, msgspec.Meta) for each in arguments[1:]):
-            _convert(value, kind)  # Checks the constraints.
-        return conform(value, arguments[0])
+    if origin is Annotated and any(isinstance(each, msgspec.Meta) for each in arguments[1:]):
+        _convert(value, kind)  # Checks the constraints.
+    if (inner := unwrapped(kind)) is not kind:
+        return conform(value, inner)
     if origin is Union or origin is UnionType:
         return _conform_union(value, kind)
     if origin is Literal:
         return (
             value if any(type(each) is type(value) and each == value for each in arguments) else _convert(value, kind)
         )
-    if not isinstance(origin, type):  # None, an alias or a NewType.
-        inner = NoneType if kind is None else lazy_type(origin, "__value__", getattr(origin, "__supertype__", Any))
-        return conform(value, inner)
+    if not isinstance(origin, type):
+        return conform(value, NoneType if kind is None else Any)
     if is_record(origin):
         return _conform_record(value, kind, origin)
     if issubclass(origin, abc.Mapping) and isinstance(value, dict | frozendict):
@@ -118,6 +117,8 @@ def _conform_record(value: Any, kind: Any, origin: type) -> Any:
         defaults = dict(zip(reversed(value.__struct_fields__), reversed(value.__struct_defaults__), strict=False))
         fields = {name: each for name, each in fields.items() if name not in defaults or each is not defaults[name]}
     types = field_types(origin)
+    if kind is not origin and not any(getattr(base, "__parameters__", ()) for base in origin.__mro__[1:]):
+        types = {name: with_arguments(each, kind) for name, each in types.items()}  # A base class may reuse a variable.
     new = {name: at(".{}", name, conform, each, types.get(name, Any)) for name, each in fields.items()}
     return value if _are_same(new.values(), fields.values()) else layout.replace(value, new)
 
@@ -140,17 +141,20 @@ def _conform_dict(value: dict[Any, Any] | frozendict[Any, Any], kind: Any, origi
     check_container(value)
     types: abc.Mapping[str, Any] = {}
     if is_typed := hasattr(origin, "__required_keys__"):
-        key_type, item_type, types = Any, Any, field_types(origin)
+        types = field_types(origin)
+        key_type, item_type = Any, types.get(EXTRA_ITEMS, Any)
         required = [name for name in sorted(origin.__required_keys__) if get_origin(types.get(name)) is not NotRequired]
         if missing := [name for name in required if name not in value]:
             raise Unstorable(f"{origin.__name__} needs the key {missing[0]!r}: add it, or change the annotation")
     keys = [at("{}", ".keys()", _conform_key, key, key_type) for key in value]
     items = [at("[{!r:.50}]", key, conform, item, types.get(key, item_type)) for key, item in value.items()]
-    if _are_same(keys, value) and _are_same(items, value.values()):
+    was_frozen = isinstance(value, frozendict)
+    is_frozen = issubclass(origin, frozendict) or (was_frozen and not issubclass(origin, abc.MutableMapping))
+    if is_frozen == was_frozen and _are_same(keys, value) and _are_same(items, value.values()):
         return value
     if len(new := dict(zip(keys, items, strict=True))) < len(value) and not is_typed:
         raise Unstorable("two keys become the same key: give all keys their declared type")
-    return frozendict(new) if isinstance(value, frozendict) else new
+    return frozendict(new) if is_frozen else new
 
 
 def _conform_key(key: Any, kind: Any) -> Any:

@@ -11,7 +11,14 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from huton._api.values.classes import CLASSES_MAX, HiddenField, UnknownClass, Unstorable
+from huton._api.values.classes import (
+    CLASSES_MAX,
+    EXTRA_ITEMS_ADVICE,
+    HiddenField,
+    UnknownClass,
+    Unstorable,
+    has_extra_items,
+)
 from huton._api.values.copies import check_copy
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
 from huton._api.values.edits import Part, seal
@@ -138,6 +145,8 @@ def dump_plain(
                 _dump(value, patcher := Patcher(kind, keeps_defaults=False), mode)
             raise refusal(field, "json", is_needed=True, is_lost=field in patcher.lost_fields) from None
         raise
+    if not is_equal(value, decoded) and has_extra_items(kind):
+        raise Unstorable(EXTRA_ITEMS_ADVICE)
     if not keeps_hidden:
         check_copy(value, decoded, kind, "json")
     return dumped

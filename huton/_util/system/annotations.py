@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, NotRequired, ReadOnly, Required, TypeVar, get_args, get_origin, get_type_hints
 
 # Any, throughout this module: the application's functions and classes, and type expressions.
 
@@ -72,6 +72,37 @@ def lazy_type(kind: Any, attribute: str, default: Any = None) -> Any:
         return getattr(kind, attribute, default)
     except Exception:
         return Any
+
+
+def unwrapped(kind: Any) -> Any:
+    """Return the type that an alias, a ``NewType`` or a qualifier such as ``Final`` stands for, or else *kind* itself.
+
+    This removes one layer. Code that follows an annotation calls it, instead of knowing these constructs.
+    """
+    origin = get_origin(kind) or kind
+    if origin in (Annotated, Final, NotRequired, ReadOnly, Required):
+        return (*get_args(kind), Any)[0]
+    if isinstance(origin, type):
+        return kind
+    inner = lazy_type(origin, "__value__", getattr(origin, "__supertype__", kind))
+    return kind if inner is kind else with_arguments(inner, kind)
+
+
+def bare_type(kind: Any) -> Any:
+    """Like ``unwrapped``, for all layers."""
+    return kind if (inner := unwrapped(kind)) is kind else bare_type(inner)
+
+
+def with_arguments(part: Any, generic: Any) -> Any:
+    """Return *part* of the definition of a class or an alias, with the type arguments of *generic* filled in."""
+    variables = getattr(get_origin(generic), "__parameters__", ())
+    if not variables or not all(isinstance(each, TypeVar) for each in variables):
+        return part
+    arguments = dict(zip(variables, get_args(generic), strict=False))
+    if isinstance(part, TypeVar):
+        return arguments.get(part, part)
+    used = getattr(part, "__parameters__", ()) if get_origin(part) else ()
+    return part[tuple(arguments.get(each, each) for each in used)] if used else part
 
 
 def _annotations_of(owner: Any) -> dict[str, Any]:

@@ -4,6 +4,7 @@
 import enum
 import pickle
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -288,6 +289,13 @@ def test_a_float_that_json_stores_as_null_is_refused(maker, number):
     run_now(bucket.set("key", cls(x=number)))
     with pytest.raises(huton.CommandFailed, match="NaN"):
         run_now(bucket.create_index(index))
+
+
+def test_infinity_in_a_frozendict_is_refused():
+    run_now((bucket := new_bucket(Mapping[str, Any])).create_index(huton.Index(Reading, "x")))
+
+    with pytest.raises(huton.CommandFailed, match="may stand for NaN"):
+        run_now(bucket.set("key", frozendict(x=inf)))
 
 
 @dataclass

@@ -72,6 +72,7 @@ def key(*args, **kwargs) -> bytes:
 
 def test_different_arguments_have_different_keys() -> None:
     values = [
+        *(frozendict(frozen=1), frozendict(frozen=2)),
         *(None, "None", True, 1, 1.0, "1", b"1", Decimal(1), Level.ONE, -1, 10**5000, 0.0, -0.0, "", "\udc80", "é"),
         *((), [], {}, set(), (1,), [1], {1}, {1: None}, ((1, None),), ("a", "b"), ("ab", ""), (("a",), "b")),
         *(Data(1), Data(2), Attrs(1), Struct(1), Named(1), UUID(int=1), PurePosixPath("1"), timedelta(1)),

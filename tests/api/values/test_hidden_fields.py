@@ -5,7 +5,7 @@ import json
 import threading
 from contextlib import suppress
 from decimal import Decimal
-from typing import Annotated, Any, Generic, NewType, NotRequired, TypeAliasType, TypeVar
+from typing import Annotated, Any, Generic, NewType, NotRequired, ReadOnly, TypeAliasType, TypeVar
 
 import attrs
 import msgspec
@@ -487,3 +487,14 @@ def test_items_keep_their_secrets_if_their_class_gains_a_field():
     new = pydantic.create_model("Member", __base__=old, age=(int, 0))
 
     assert [it.name + it.secret for it in make_coder(None, list[new]).decode(b"key", data)] == ["aa", "bb"]
+
+
+@pytest.mark.parametrize("prefix", ["", "plain-"])
+@pytest.mark.parametrize("route", ["json", "msgpack", "task"])
+def test_a_dict_for_a_model_keeps_its_secret_in_each_item_of_a_typed_dict(route, prefix):
+    class Login(pydantic.BaseModel):
+        secret: str = pydantic.Field("", exclude=True)
+
+    for kind in (TypedDict("Extra", {}, extra_items=Login), TypedDict("Fixed", {"a": ReadOnly[Login]})):
+        with pytest.raises(huton.InvalidRequest):
+            through(route, prefix, kind, {"a": {"secret": SECRET}})
