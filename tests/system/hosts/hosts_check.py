@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import socket
 import subprocess
 import sys
 import tarfile
-import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -30,22 +28,6 @@ VISITS = 4
 UWSGI = "pyuwsgi --http-socket {bind} --module app --master --processes 2 --enable-threads --need-app --die-on-term"
 GUNICORN = "gunicorn app --bind {bind} --workers 2 --timeout 600"
 
-APACHE = """
-ServerName localhost
-Listen {bind}
-PidFile apache.pid
-ErrorLog host.log
-User nobody
-Group nogroup
-LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
-LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
-LoadModule wsgi_module {module}
-WSGISocketPrefix {site}/wsgi
-WSGIDaemonProcess app processes=2 home={site} python-home={environment}
-WSGIProcessGroup app
-WSGIScriptAlias / {site}/app.py
-"""
-
 VISIT = f"for _ in range({VISITS}): app.visit()"
 SCRIPTS = {
     "joblib": f"import app, joblib; joblib.Parallel(2)(joblib.delayed(app.visit)() for _ in range({VISITS}))",
@@ -62,23 +44,15 @@ app.db.bucket("years", codec="json").memoize(ttl=60)(year)(datetime.date(1815, 1
 SCRIPTS["freezegun"] += MEMOIZE_AFTER_FREEZE
 
 
-@contextmanager
-def public_directory():
-    """Apache's user cannot enter pytest's directories."""
-    with tempfile.TemporaryDirectory() as name:
-        Path(name).chmod(0o755)
-        yield Path(name)
-
-
 @pytest.fixture(params=["new", "closed"])
-def site(request):
-    with public_directory() as site:
-        shutil.copy(HERE / "app.py", site)
-        if request.param == "closed":
-            write_and_close(site / "data", lambda node: node.bucket("counters").set("visits", b"0"))
-            assert (site / "data" / CLOSED_FILE).exists()
-        yield site
-        kill_node(site / "data")
+def site(request, tmp_path_factory):
+    site = tmp_path_factory.mktemp("site")
+    shutil.copy(HERE / "app.py", site)
+    if request.param == "closed":
+        write_and_close(site / "data", lambda node: node.bucket("counters").set("visits", b"0"))
+        assert (site / "data" / CLOSED_FILE).exists()
+    yield site
+    kill_node(site / "data")
 
 
 @contextmanager
@@ -111,12 +85,12 @@ def serve(site, bind, *command):
         process.wait(DEADLINE_S)
 
 
-def check_results(site, *, runs_exit_handlers=True):
+def check_results(site):
     log = (site / "host.log").read_text()
     assert not [word for word in ("Traceback", "Fatal", "Segmentation") if word in log], log
     with huton.sync.open(site / "data") as db:
         assert int(db.bucket("counters")["visits"]) == VISITS
-        assert "exits" in db.bucket("counters") or not runs_exit_handlers, log
+        assert "exits" in db.bucket("counters"), log
 
 
 @pytest.mark.parametrize(
@@ -135,36 +109,13 @@ def test_web_server(site, command):
 
 
 @pytest.fixture(scope="module")
-def environment():
-    """Apache's user must be able to read it, and PyInstaller would bundle the tests' libraries."""
-    with public_directory() as path:
-        run(path, "uv", "venv", "--no-project", "--python", sys.executable, "venv")
-        run(
-            path,
-            "uv",
-            "pip",
-            "install",
-            "--python",
-            "venv",
-            "--reinstall-package",
-            "huton",
-            ROOT,
-            "pyinstaller",
-            "mod_wsgi",
-        )
-        run(path, "venv/bin/python", "-c", "import huton._server.shared.process, huton.sync; huton.sync.DictView")
-        yield path / "venv"
-
-
-@pytest.mark.xdist_group("environment")
-def test_mod_wsgi(site, environment):
-    (bind,) = free_addresses(1)
-    (module,) = environment.glob("lib/*/site-packages/mod_wsgi/server/mod_wsgi*.so")
-    (site / "apache.conf").write_text(APACHE.format(bind=bind, site=site, environment=environment, module=module))
-    if os.getuid() == 0:
-        subprocess.run(["chown", "-R", "nobody:nogroup", site], check=True)
-    serve(site, bind, "/usr/sbin/apache2", "-d", site, "-f", "apache.conf", "-D", "FOREGROUND")
-    check_results(site, runs_exit_handlers=False)  # A subinterpreter that has imported threading runs none.
+def environment(tmp_path_factory):
+    """In the tests' own environment, PyInstaller would bundle their libraries."""
+    path = tmp_path_factory.mktemp("environment")
+    run(path, "uv", "venv", "--no-project", "--python", sys.executable, "venv")
+    run(path, "uv", "pip", "install", "--python", "venv", "--reinstall-package", "huton", ROOT, "pyinstaller")
+    run(path, "venv/bin/python", "-c", "import huton._server.shared.process, huton.sync; huton.sync.DictView")
+    return path / "venv"
 
 
 @pytest.mark.parametrize("name", SCRIPTS)

@@ -3,13 +3,19 @@
 Under Wine, each file operation is a request to another process, and importing huton takes thousands of them.
 """
 
+import builtins
 import marshal
 import sys
+import types
+import typing
 from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 
-sys.get_lazy_imports = lambda: "normal"  # This is Python 3.14; see wine.py.
+# This is Python 3.14; see wine.py. It lacks these names, and the programs of the tests use none of their features.
+sys.get_lazy_imports = lambda: "normal"
+builtins.frozendict, builtins.sentinel = type("frozendict", (), {}), type("sentinel", (), {})
+types.LazyImportType, typing.NoExtraItems = type("lazy_import", (), {}), object()
 
 CACHE = f"{sys.prefix}/imports.cache"
 
