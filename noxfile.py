@@ -588,9 +588,13 @@ define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')
 })
 define("hosts", "One application in real servers and tools.", f"-e . uv {groups('quick', 'hosts')}", {
     "application": Check(
-        "Runs one application in web servers, debuggers and bundles.",
-        "pytest tests/system/hosts/hosts_check.py",
-        release=Form("-n 3 --dist loadgroup", 1.5),
+        "Runs one application in web servers and debuggers.",
+        "pytest tests/system/hosts/hosts_check.py -k 'not bundle'",
+        release=Form("-n 3", 1),
+    ),
+    "bundle": Check(
+        "Runs it with PyInstaller, which needs a Python that has a shared library.",
+        "pytest tests/system/hosts/hosts_check.py -k bundle",
     ),
 })
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {

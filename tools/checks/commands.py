@@ -130,7 +130,7 @@ def sample_project(session: nox.Session, *arguments: str) -> None:
 
 def newest_versions(session: nox.Session, *arguments: str) -> None:
     parallel_pytest(session, *arguments)
-    session.run("pytest", "tests/system/hosts/hosts_check.py", "--numprocesses=3", "--dist=loadgroup")
+    session.run("pytest", "tests/system/hosts/hosts_check.py", "--numprocesses=3", "-k", "not bundle")
     session.run("python", "-m", "tests.compatibility.redis.library_scripts", "--seeds", "4")
     session.run("python", "-m", "tests.compatibility.libraries", "--quick", session.create_tmp())
 

@@ -160,15 +160,13 @@ def bundle(tmp_path_factory, environment):
     return path / "dist/main/main"
 
 
-@pytest.mark.xdist_group("environment")
 @pytest.mark.timeout(10 * DEADLINE_S)
-def test_pyinstaller(site, bundle):
+def test_a_bundle_runs_the_application(site, bundle):
     assert "shared=False" in run(site, bundle, code=1)
     run(site, bundle, "shared")
     check_results(site)
 
 
-@pytest.mark.xdist_group("environment")
 @pytest.mark.timeout(10 * DEADLINE_S)
 def test_a_bundle_loads_the_pickles_of_0_6(site, bundle):
     names = ("shared node", "client msgpack bucket", "aio client queue", "trio shared dict", "memoizer")

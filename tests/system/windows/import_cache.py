@@ -12,10 +12,12 @@ from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 
+import typing_extensions
+
 # This is Python 3.14; see wine.py. It lacks these names, and the programs of the tests use none of their features.
 sys.get_lazy_imports = lambda: "normal"
-builtins.frozendict, builtins.sentinel = type("frozendict", (), {}), type("sentinel", (), {})
-types.LazyImportType, typing.NoExtraItems = type("lazy_import", (), {}), object()
+builtins.frozendict, builtins.sentinel = type("frozendict", (), {}), typing_extensions.sentinel
+types.LazyImportType, typing.NoExtraItems = type("lazy_import", (), {}), typing_extensions.NoExtraItems
 
 CACHE = f"{sys.prefix}/imports.cache"
 
