@@ -24,9 +24,12 @@ def main(log: str, section: str, file: str, constant: str, change: str) -> None:
         return compile(source, file, "exec") if loader.path == file else original(loader, name)
 
     SourceFileLoader.get_code = get_code
-    sys.stdout.write(
-        import_module("tests.compatibility.released.log.replay").first_difference(Path(log), section) or ""
-    )
+    try:
+        replay = import_module("tests.compatibility.released.log.replay")
+    except AssertionError:  # No node could start with this change.
+        print("an assertion refuses the new value")
+    else:
+        sys.stdout.write(replay.first_difference(Path(log), section) or "")
 
 
 if __name__ == "__main__":
