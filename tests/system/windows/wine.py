@@ -1,8 +1,8 @@
 """Run Python for Windows under Wine: ``python -m tests.system.windows.wine DIRECTORY [ARGUMENTS OF PYTHON]``.
 
 DIRECTORY gets a Wine prefix and a virtual environment. ``WINDOWS_PYTHON`` is the path of a ``python.exe`` of version
-3.14; the default is the one that ``.ci/install`` installs. conda-forge has no Python 3.15 for Windows, so only the
-dependencies are installed, and huton runs from the checkout.
+3.14; the default is the one that ``.ci/install`` installs. conda-forge has no Python 3.15 for Windows, so
+``import_cache.py`` adds the few names that huton needs from it.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ def python_under_wine(directory: Path) -> Iterator[list[str]]:
             platform = ("--python-platform=windows", "--python-version=3.14", "--link-mode=copy")
             needs = ("--requirement", ROOT / "pyproject.toml", "--extra=django", "--extra=testing")
             run(["uv", "pip", "install", "--quiet", *platform, "--target", packages, *needs])
+            run(["uv", "pip", "install", "--quiet", "--no-deps", "--target", packages, ROOT])  # For its entry points.
             with (packages / "trio/_core/_io_windows.py").open("a") as file:
                 file.write(TRIO_WORKAROUND)
         command = [*THROUGH_PIPE, *env, wine, str(venv / "Scripts/python.exe")]
