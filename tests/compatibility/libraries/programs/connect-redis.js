@@ -1,7 +1,8 @@
 // connect-redis: the store of express-session.
 const express = require('express')
 const session = require('express-session')
-const { RedisStore } = require('connect-redis')
+// The package exports only an ES module, and import() ignores NODE_PATH.
+const { RedisStore } = require(require('path').join(require.resolve('express'), '../../connect-redis/dist/connect-redis.js'))
 const { createClient } = require('redis')
 const { assert, begin, serving, step, stored, url } = require('steps')
 
