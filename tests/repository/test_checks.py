@@ -129,7 +129,7 @@ def test_the_list_gives_each_check_its_levels_and_a_sentence():
     assert re.search(r"(?m)^  power-loss +gate, nightly +Cuts the power", describe())
 
 
-def test_only_the_reports_and_the_unoptimized_wheel_run_at_no_level():
+def test_only_the_reports_and_two_special_builds_run_at_no_level():
     unused = {
         label
         for checks in SESSIONS.values()
@@ -137,7 +137,7 @@ def test_only_the_reports_and_the_unoptimized_wheel_run_at_no_level():
         if all(getattr(check, level) is None for level in LEVELS)
     }
 
-    assert unused == {"coverage", "mutants", "unoptimized"}
+    assert unused == {"bundle", "coverage", "mutants", "unoptimized"}
 
 
 def test_the_docs_name_existing_sessions_and_checks():
