@@ -102,7 +102,9 @@ class Host:
         self.signal(service, signal.SIGTERM)
         for name, program in self.programs:
             if name == service and program.drains and program.process.poll() is None:
-                program.expect("draining")
+                # Python postpones the handler of a signal that arrives just before a read blocks, so end that read.
+                wait_until(lambda it=program: it.call("None") == "draining", "the handler of SIGTERM")
+                program.expect("None")
 
     def wait_for_stop(self, service):
         wait_until(lambda: not self.processes(service), self.node_log)
