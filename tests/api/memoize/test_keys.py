@@ -82,6 +82,13 @@ def test_different_arguments_have_different_keys() -> None:
     assert len(set(keys)) == len(keys)
 
 
+def test_functions_with_different_sentinel_defaults_have_different_keys() -> None:
+    def key_with(default: object) -> bytes:
+        return key_of(with_default(default))
+
+    assert key_with(sentinel("ALL")) == key_with(sentinel("ALL")) != key_with(sentinel("NONE"))
+
+
 def test_identity_does_not_matter() -> None:
     shared = [1]
     assert key([shared, shared]) == key([[1], [1]])
