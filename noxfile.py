@@ -264,6 +264,11 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "python -m tests.tasks.limits_model",
         nightly=Form(seeds(125), 1),
     ),
+    "indexes": Check(
+        "Compares indexes with models: in the state machine, in transactions, and on a real node.",
+        f"{PYTEST} -m seeds {paths('core/kv/indexes api/indexes guarantees/test_indexes.py')}",
+        nightly=Form(seeds(20), 2),
+    ),
     "trials": Check(
         "Runs new random trials of each component.",
         "python -m tests.guarantees.boundaries",

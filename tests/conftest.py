@@ -14,7 +14,8 @@ from huton.core.kv.limits import LIMITS, V9_LIMITS
 from tests.support.ports import worker_ports
 
 pytest_plugins = [
-    f"tests.support.{name}" for name in ("costs", "gate", "shares", "skips", "stalls", "steady_clock", "timing")
+    f"tests.support.{name}"
+    for name in ("costs", "gate", "seeds", "shares", "skips", "stalls", "steady_clock", "timing")
 ]
 
 settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -193,7 +193,7 @@ class World:
             assert [entry.key for entry in found] == in_order(BY_ROOM, rows)[::-1][:2]
 
 
-@pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4)]])
+@pytest.mark.seeds([0], long=range(1, 4))
 def test_find_equals_a_scan_of_the_model(tmp_path: Path, seed: int) -> None:
     world = World(tmp_path, seed)
     with world.stack:

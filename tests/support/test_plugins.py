@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -83,6 +84,16 @@ def test_timing_tests_do_not_run_in_parallel(tmp_path):
     done = run_pytest(tmp_path, TESTS.format(marker="real_time", body="pass"), "timing", "-n1")
 
     assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("arguments", "seeds"), [(["-m", "not long"], "1"), ([], "1 2 3"), (["--seeds=7..8"], "7 8")])
+def test_a_search_replaces_the_seeds_of_a_test(tmp_path, arguments, seeds):
+    source = "import pytest\n@pytest.mark.seeds([1], long=range(2, 4))\ndef test_it(seed): pass"
+
+    done = run_pytest(tmp_path, source, "seeds", "--collect-only", "-q", *arguments)
+
+    assert re.findall(r"test_it\[(\d+)\]", done.stdout) == seeds.split()
 
 
 @pytest.mark.slow

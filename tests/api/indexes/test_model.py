@@ -206,7 +206,7 @@ class Run:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 30)]])
+@pytest.mark.seeds([1, 2], long=range(3, 30))
 def test_lookups_and_conflicts_match_the_model(seed):
     run = Run(seed)
     for _ in range(500):
