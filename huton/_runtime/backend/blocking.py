@@ -2,7 +2,8 @@
 
 The caller waits for its turn in the node's queue (``huton._runtime.backend.waiting.waiters``), and then submits the pop
 itself. The pop runs in a background task, which puts the element back if the caller has stopped waiting by the time the
-result arrives.
+result arrives. Until then, no other blocking pop takes from that key through the same backend. Otherwise a consumer
+would get its elements out of order, and closing the node in an outage would lose an element for each of its calls.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...]
         while await _wait_for_turn(waiter, deadline):
             is_last = waiter.is_expired
             try:
-                reply = await _Attempt(node, call).run(deadline)
+                reply = await _Attempt(node, call, pop.keys).run(deadline)
             except Overtaken:
                 continue
             except NoLeader, Overloaded:
@@ -104,14 +105,19 @@ async def undo_pop(backend: Backend, command: Command) -> None:
         await done.wait()
 
 
-async def _write_all(backend: NodeBackend, commands: Iterable[Command]) -> None:
+async def _write_all(
+    backend: NodeBackend, commands: Iterable[Command], on_full: Callable[[], None] = lambda: None
+) -> None:
     # Other errors mean that the node is closing, or that a remote client's session has expired.
     with suppress(HutonError, trio.ClosedResourceError):
         for command in commands:
             while True:
-                with suppress(NoLeader, Overloaded, StorageFull):
-                    await _write(backend, command)
-                    break
+                try:
+                    with suppress(NoLeader, Overloaded):
+                        await _write(backend, command)
+                        break
+                except StorageFull:
+                    on_full()
                 await trio.sleep(RETRY_NS / 1e9)
 
 
@@ -133,12 +139,14 @@ async def _wait_for_turn(waiter: PopWaiter, deadline: float) -> bool:
 
 
 class _Attempt:
-    """One write that tries to pop with *call*."""
+    """One write that tries to pop from *keys* with *call*."""
 
-    def __init__(self, backend: NodeBackend, call: Call) -> None:
+    def __init__(self, backend: NodeBackend, call: Call, keys: Iterable[bytes]) -> None:
         self._backend = backend
         self._call = call
+        self._keys = call.bucket, *keys
         self._done = trio.Event()
+        self._undone = trio.Event()
         self._is_abandoned = False
         self._reply: Any = None
         self._popped: Popped | None = None
@@ -147,16 +155,14 @@ class _Attempt:
     async def run(self, deadline: float) -> Any:
         """Return the command's reply, or None if it popped nothing."""
         await self._backend.checkpoint()
-        self._backend.held_leases.check_open()
-        self._backend.start_soon(self._submit, self._backend.held_leases.delay_close())
+        held, deadline = self._backend.held_leases, max(deadline, trio.current_time()) + GRACE_S  # noqa: TID251
+        while earlier := [undone for undone, keys in held.abandoned_pops.items() if keys == self._keys]:
+            held.check_open()
+            await self._wait(earlier[0], deadline, "the cluster has not undone an earlier pop from this key in time")
+        held.check_open()
+        self._backend.start_soon(self._submit, held.delay_close())
         try:
-            with trio.move_on_at(max(deadline, trio.current_time()) + GRACE_S):  # noqa: TID251
-                await self._done.wait()
-            while not self._done.is_set():
-                if not self._backend.was_delayed_since(self._backend.clock.now() - int(GRACE_S * 1e9)):
-                    raise NoLeader("the cluster has not confirmed the pop in time; the pop will be undone")
-                with trio.move_on_after(GRACE_S):
-                    await self._done.wait()
+            await self._wait(self._done, deadline, "the cluster has not confirmed the pop in time; it will be undone")
             await trio.lowlevel.checkpoint_if_cancelled()
         except BaseException:
             self._abandon()
@@ -167,10 +173,26 @@ class _Attempt:
             register(self._abandon)
         return None if self._popped is None else self._reply
 
+    async def _wait(self, event: trio.Event, deadline: float, failure: str) -> None:
+        """Wait for *event* until *deadline*, and beyond it while a long command delays the node."""
+        with trio.move_on_at(deadline):
+            await event.wait()
+        while not event.is_set():
+            if not self._backend.was_delayed_since(self._backend.clock.now() - int(GRACE_S * 1e9)):
+                raise NoLeader(failure)
+            with trio.move_on_after(GRACE_S):
+                await event.wait()
+
     def _abandon(self) -> None:
         self._is_abandoned = True
+        if self._popped is not None or not self._done.is_set():
+            self._backend.held_leases.abandoned_pops[self._undone] = self._keys
         if self._popped is not None:
             self._backend.start_soon(self._put_back, self._backend.held_leases.delay_close())
+
+    def _admit_other_pops(self) -> None:
+        self._backend.held_leases.abandoned_pops.pop(self._undone, None)
+        self._undone.set()
 
     async def _submit(self, allow_close: Callable[[], None]) -> None:
         self._error = Closed("this node is closed")
@@ -185,12 +207,16 @@ class _Attempt:
             self._error = error
         finally:
             self._done.set()
+            if self._popped is None:
+                self._admit_other_pops()
             allow_close()
 
     async def _put_back(self, allow_close: Callable[[], None]) -> None:
         popped, self._popped = self._popped, None
         try:
             parts = () if popped is None else popped.split()
-            await _write_all(self._backend, [PutBack(self._call.bucket, part) for part in parts])
+            commands = [PutBack(self._call.bucket, part) for part in parts]
+            await _write_all(self._backend, commands, on_full=self._admit_other_pops)  # They make room.
         finally:
+            self._admit_other_pops()
             allow_close()

@@ -105,3 +105,19 @@ def test_an_element_that_is_put_back_displaces_nothing(kind):
         assert (fields["field"], ranking[b"bad"]) == (b"new", 2)
 
     run(program)
+
+
+def test_a_consumer_that_cancels_its_pops_gets_the_elements_in_order():
+    async def program(node):
+        jobs, taken = node.bucket("b", codec="json").as_deque("jobs"), []
+        await jobs.extend(range(20))
+        for step in range(60):
+            with trio.move_on_after(0.0002 * 1.5 ** (step % 12)), suppress(IndexError):
+                taken.append(await jobs.popleft(timeout=1))
+        with suppress(IndexError):
+            while True:
+                taken.append(await jobs.popleft(timeout=1))
+
+        assert taken == list(range(20))
+
+    run(program, loop="trio")

@@ -56,6 +56,12 @@ def test_random_history_keeps_each_promise(seed):
             marks=pytest.mark.long,
         ),
         pytest.param(
+            33928408,
+            "close_all:2 kill_nodes:951 start:586 stop_service:484 start:501 break_storage:494 stop_service:405",
+            id="a consumer pops again in an outage, and closes",
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
             800339,
             "start:514 cancel:607 stop_service:144 start:59 break_storage:684 start:302 kill_node:831 kill_node:444 "
             "start:620 disturb_close:162 kill_node:16 stop_service:748",

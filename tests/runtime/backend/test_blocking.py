@@ -14,10 +14,12 @@ from huton._api.bridge.trio_thread import LoopCall
 from huton._runtime.backend.blocking import blocking_pop
 from huton._runtime.backend.remote import waiters
 from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import decode_command
 from huton.core.kv.queries import CallQuery
 from huton.core.kv.results import CallResult
 from huton.core.kv.trees.collection import LIST
-from huton.errors import WrongType
+from huton.core.kv.values.pops import PutBack
+from huton.errors import StorageFull, WrongType
 from tests.core.kv.call_harness import BUCKET, make_call
 from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
@@ -103,3 +105,25 @@ async def test_stalled_remote_client_does_not_block_the_queue(tmp_path: Path, mo
         assert await client._backend.new_waiter(BUCKET, [b"q"], LIST.tag).wait_for_turn()
         with trio.fail_after(DEADLINE_S):
             assert await blocking_pop(cluster.node("n1")._backend, BUCKET, BLPOP, None) == [b"q", b"a"]
+
+
+async def test_an_element_that_a_full_store_refuses_does_not_hold_up_other_pops(tmp_path: Path) -> None:
+    """Pops may be the only way to make room for it."""
+    async with local_cluster(tmp_path, 1) as cluster:
+        backend: Any = cluster.node("n1")._backend
+        await write(backend, "RPUSH", "q", "a", "b")
+        call = LoopCall(lambda: blocking_pop(backend, BUCKET, BLPOP, None), lambda: None)
+        await call.run()
+        original = backend.submit
+
+        async def refuse_put_back(command: Any) -> bytes:
+            if isinstance(decode_command(command()), PutBack):
+                raise StorageFull("the quota is used up")
+            return await original(command)
+
+        backend.submit = refuse_put_back
+        call.abandon()
+        with trio.fail_after(DEADLINE_S):
+            assert await blocking_pop(backend, BUCKET, BLPOP, None) == [b"q", b"b"]
+        backend.submit = original
+        await wait_for_list(backend, [b"a"])

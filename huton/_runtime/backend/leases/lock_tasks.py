@@ -48,6 +48,7 @@ class HeldLeases:
         consumers: the objects that hold the leases of jobs (``huton._api.queues.consumer``), by the name of the queue.
         release_counts: see ``huton._runtime.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts
             stay.
+        abandoned_pops: the bucket and keys of each blocking pop that is being undone, by the event that ends this.
         write_behind: the cache writes that must finish before the locks are released.
         is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
         revoked: the fencing tokens that this process held before a rollback. The cluster may issue them again.
@@ -59,6 +60,7 @@ class HeldLeases:
         self.lanes: Final[dict[tuple[bytes, bool], object]] = {}
         self.consumers: dict[bytes, _Consumer] = {}
         self.release_counts: Final[dict[int, int]] = {}
+        self.abandoned_pops: Final[dict[trio.Event, tuple[bytes, ...]]] = {}
         self.write_behind: Final = WriteBehind()
         self.is_cache_down = False
         self.revoked: Final[set[int]] = set()
@@ -127,6 +129,8 @@ class HeldLeases:
                 lease.mark_lost(NODE_CLOSED_REASON)
             for consumer in tuple(self.consumers.values()):
                 consumer.close()
+            for undone in self.abandoned_pops:
+                undone.set()  # The pops that wait for it now raise Closed.
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()
