@@ -44,7 +44,7 @@ class TransactionBucket(BucketView[V, K, S, E]):
     ``scan`` and ``count`` read a whole range, so the transaction also conflicts if another client inserts a key there.
     A scan reads nothing beyond its *limit*, so a full page always has a cursor. A transaction can read at most 250,000
     keys. A change of only a key's TTL causes a conflict if the transaction has read that TTL, with ``ttl``, ``persist``
-    or the attribute ``ttl`` of an entry.
+    or the attribute ``ttl`` of an entry. That attribute cannot raise ``Conflict``, so only the commit confirms it.
 
     A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
     nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.

@@ -246,6 +246,33 @@ def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(reverse, key):
     assert transaction._buffer.changed == ((b"b", b"", None) if conflicts else None)
 
 
+@pytest.mark.slow
+def test_values_and_ttls_are_read_from_one_state():
+    def current_state(bucket):
+        return {entry.key.decode(): {"get": entry.value, "ttl": entry.ttl} for entry in bucket.scan_local()}
+
+    conflicts = 0
+    for seed in range(500):
+        random, inside = Random(seed), begin(bucket := new_bucket()).bucket("b")
+        states, seen = [current_state(bucket)], []
+        for number in range(10, 18):
+            key, method = random.choice("abc"), random.choice(["get", "ttl", "set", "expire"])
+            if method in ("set", "expire"):
+                run_now(bucket.set(key, b"%d" % number) if method == "set" else bucket.expire(key, number))
+                states.append(current_state(bucket))
+                continue
+            try:
+                seen.append((key, method, getattr(inside, method)(key)))
+            except Conflict:
+                assert any(states[-1][key][method] != result for key, method, result in seen) or any(
+                    states[-1][key]["get"] != states[0][key]["get"] for key, _, _ in seen
+                ), seed
+                conflicts += 1
+                break
+            assert any(all(state[key][method] == result for key, method, result in seen) for state in states), seed
+    assert conflicts > 50
+
+
 def test_a_read_after_an_operation_conflicts_unless_the_bucket_was_cleared():
     for is_cleared in (False, True):
         transaction = begin(bucket := new_bucket())
