@@ -12,6 +12,7 @@ from huton.core.kv.commands import ENCODED_SWEEP, encode_command
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.index_commands import BuildStep
 from huton.core.kv.keyspace import scan
+from huton.core.raft.cluster_clock import NEVER
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term
 from huton.core.replica import Effect, Event, Send
@@ -34,6 +35,7 @@ class ObservedRaftState:
     role: Role
     commit_index: Index
     applied: Index
+    suspended_after: int = NEVER
 
 
 @attr.s(auto_attribs=True)

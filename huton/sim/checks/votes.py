@@ -226,14 +226,14 @@ class VoteDecision(Check):
         """Return whether *member* is now in the term of *message*.
 
         If the message has a newer term, also check that the member has adopted that term. A leader, or a member in
-        contact with the leader, is expected to keep its own term.
+        contact with the leader, is expected to keep its own term. A leader that was suspended steps down first.
         """
         before = self.run_state.previous
         assert before is not None
         if message.term > before.term:
-            has_contact = not message.handed_over and (
-                before.role is Role.LEADER or self.has_leader_contact(member, before.term)
-            )
+            steps_down = member.now() > before.suspended_after and state.counts_downtime and not state.keeps_time_alone
+            leads = before.role is Role.LEADER and not steps_down
+            has_contact = not message.handed_over and (leads or self.has_leader_contact(member, before.term))
             if has_contact == (state.current_term == message.term):
                 verb = "adopts" if has_contact else "ignores"
                 raise self.violation(

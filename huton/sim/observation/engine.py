@@ -156,6 +156,7 @@ class CheckEngine:
             self._dispatch_state_change(member, state, previous, event)
         for hook in self._step_hooks:
             hook(member, state, event)
+        previous.suspended_after = state.clock.suspended_after
         if run_state.step_count % self._full_check_every == 0:
             self.run_full_check()
 
