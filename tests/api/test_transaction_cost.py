@@ -57,6 +57,31 @@ def test_unrelated_changes_do_not_check_earlier_reads_again(read: Callable[..., 
     assert sum(checked) == 0
 
 
+@pytest.mark.parametrize("change", ["set", "delete", "clear", "expire", "TTL that was read"])
+def test_renewals_do_not_check_earlier_reads_again(change: str, checked: list[int]) -> None:
+    """Any other change of the renewed key is still a conflict."""
+    backend = FakeBackend(5)
+    others = Bucket(ReplicaBackend(backend), b"b")
+    run_now(others.set_many({f"{number}": b"" for number in range(100)}))
+    inside = begin(backend).bucket("b")
+    inside.get_many([f"{number}" for number in range(100)])
+    for number in range(1, 50):
+        run_now(others.expire("0", number))
+        inside.ttl(f"{number}")
+    assert sum(checked) < 100
+    changes = {
+        "set": lambda: others.set("0", b""),
+        "delete": lambda: others.delete("0"),
+        "clear": others.clear,
+        "expire": lambda: others.expire("0", 1e-9),
+        "TTL that was read": lambda: others.expire("1", 9),
+    }
+    run_now(changes[change]())
+    backend.advance_time(2)
+    with pytest.raises(huton.Conflict):
+        inside.get("absent")
+
+
 @pytest.mark.real_time
 def test_a_client_does_not_send_its_earlier_reads_again(tmp_path: Path, checked: list[int]) -> None:
     """The client still detects a change to a key that it read earlier."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 import attrs
@@ -18,6 +19,11 @@ class PendingPut:
     value: bytes
     ttl: int | None
     keep_ttl: bool
+
+
+def ttl_seconds(ttl: int | None) -> float:
+    """Convert the TTL of a buffered write to that of an entry."""
+    return inf if ttl is None else ttl / 1e9
 
 
 def build_operations(writes: Mapping[bytes, Mapping[bytes, PendingPut | None]]) -> Iterable[Operation]:

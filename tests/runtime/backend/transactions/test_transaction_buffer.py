@@ -247,7 +247,10 @@ def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(reverse, key):
 
 
 @pytest.mark.slow
-def test_values_and_ttls_are_read_from_one_state():
+@pytest.mark.parametrize("changes_min", [0, transaction_buffer.CHANGES_MIN])
+def test_values_and_ttls_are_read_from_one_state(monkeypatch, changes_min):
+    monkeypatch.setattr(transaction_buffer, "CHANGES_MIN", changes_min)
+
     def current_state(bucket):
         return {entry.key.decode(): {"get": entry.value, "ttl": entry.ttl} for entry in bucket.scan_local()}
 
