@@ -2,7 +2,7 @@
 
 The caller waits for its turn in the node's queue (``huton._runtime.backend.waiting.waiters``), and then submits the pop
 itself. The pop runs in a background task, which puts the element back if the caller has stopped waiting by the time the
-result arrives. Until then, no other blocking pop takes from that key through the same backend. Otherwise a consumer
+result arrives. Until then, new blocking pops from that key wait, if they use the same backend. Otherwise a consumer
 would get its elements out of order, and closing the node in an outage would lose an element for each of its calls.
 """
 
@@ -19,6 +19,7 @@ import trio
 
 from huton._runtime.backend.interface import Backend, NodeBackend, PopWaiter
 from huton._runtime.backend.leases.lock_lease import RETRY_NS
+from huton._runtime.backend.leases.lock_tasks import PopUndo
 from huton._runtime.backend.submit import require_version
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.kv.commands import Command, decode_result, encode_command
@@ -54,12 +55,14 @@ async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...]
 
     Raises:
         NoLeader, Overloaded: the timeout has passed, and the node cannot confirm that there is no element.
+        StorageFull: the store refuses the pop, or the element of an earlier pop that was abandoned.
         RequestError: the pop failed, as any write can.
     """
     node, pop = cast("NodeBackend", backend), parse_blocking_pop(words)
     deadline = trio.current_time() + (inf if timeout is None else timeout)  # noqa: TID251  # for cancel scopes
     await require_version(node, Call.since)
     call = Call(bucket, words, bytes_max=node.value_bytes_max)
+    await _wait_for_undos(node, (bucket, *pop.keys), deadline)
     with closing(node.new_waiter(bucket, pop.keys, pop.kind)) as waiter:
         while await _wait_for_turn(waiter, deadline):
             is_last = waiter.is_expired
@@ -105,6 +108,31 @@ async def undo_pop(backend: Backend, command: Command) -> None:
         await done.wait()
 
 
+async def _wait_for_undos(backend: NodeBackend, keys: tuple[bytes, ...], deadline: float) -> None:
+    """Wait until the pops from *keys* that are abandoned by now have been undone."""
+    held = backend.held_leases
+    for undo in [each for each in held.pop_undos if each.keys == keys]:
+        held.check_open()
+        if undo in held.pop_undos:
+            await _wait(
+                backend, undo.tried, deadline, "the cluster has not undone an earlier pop from this key in time"
+            )
+            held.check_open()
+        if undo in held.pop_undos:
+            raise StorageFull("the store has no room to put back the element of a cancelled pop; nothing was popped")
+
+
+async def _wait(backend: NodeBackend, event: trio.Event, deadline: float, failure: str) -> None:
+    """Wait for *event* until ``GRACE_S`` after *deadline*, and beyond that while a long command delays the node."""
+    with trio.move_on_at(max(deadline, trio.current_time()) + GRACE_S):  # noqa: TID251
+        await event.wait()
+    while not event.is_set():
+        if not backend.was_delayed_since(backend.clock.now() - int(GRACE_S * 1e9)):
+            raise NoLeader(failure)
+        with trio.move_on_after(GRACE_S):
+            await event.wait()
+
+
 async def _write_all(
     backend: NodeBackend, commands: Iterable[Command], on_full: Callable[[], None] = lambda: None
 ) -> None:
@@ -144,9 +172,8 @@ class _Attempt:
     def __init__(self, backend: NodeBackend, call: Call, keys: Iterable[bytes]) -> None:
         self._backend = backend
         self._call = call
-        self._keys = call.bucket, *keys
         self._done = trio.Event()
-        self._undone = trio.Event()
+        self._undo = PopUndo((call.bucket, *keys))
         self._is_abandoned = False
         self._reply: Any = None
         self._popped: Popped | None = None
@@ -154,45 +181,35 @@ class _Attempt:
 
     async def run(self, deadline: float) -> Any:
         """Return the command's reply, or None if it popped nothing."""
-        await self._backend.checkpoint()
-        held, deadline = self._backend.held_leases, max(deadline, trio.current_time()) + GRACE_S  # noqa: TID251
-        while earlier := [undone for undone, keys in held.abandoned_pops.items() if keys == self._keys]:
-            held.check_open()
-            await self._wait(earlier[0], deadline, "the cluster has not undone an earlier pop from this key in time")
-        held.check_open()
-        self._backend.start_soon(self._submit, held.delay_close())
+        backend = self._backend
+        await backend.checkpoint()
+        backend.held_leases.check_open()
+        backend.start_soon(self._submit, backend.held_leases.delay_close())
+        if (register := on_discard.get()) is not None:
+            register(self._abandon)  # The caller's next pop may begin before this task notices its cancellation.
         try:
-            await self._wait(self._done, deadline, "the cluster has not confirmed the pop in time; it will be undone")
+            await _wait(
+                backend, self._done, deadline, "the cluster has not confirmed the pop in time; it will be undone"
+            )
             await trio.lowlevel.checkpoint_if_cancelled()
         except BaseException:
             self._abandon()
             raise
         if self._error is not None:
             raise self._error
-        if (register := on_discard.get()) is not None:
-            register(self._abandon)
         return None if self._popped is None else self._reply
-
-    async def _wait(self, event: trio.Event, deadline: float, failure: str) -> None:
-        """Wait for *event* until *deadline*, and beyond it while a long command delays the node."""
-        with trio.move_on_at(deadline):
-            await event.wait()
-        while not event.is_set():
-            if not self._backend.was_delayed_since(self._backend.clock.now() - int(GRACE_S * 1e9)):
-                raise NoLeader(failure)
-            with trio.move_on_after(GRACE_S):
-                await event.wait()
 
     def _abandon(self) -> None:
         self._is_abandoned = True
-        if self._popped is not None or not self._done.is_set():
-            self._backend.held_leases.abandoned_pops[self._undone] = self._keys
-        if self._popped is not None:
-            self._backend.start_soon(self._put_back, self._backend.held_leases.delay_close())
+        held, popped, self._popped = self._backend.held_leases, self._popped, None
+        if popped is not None or not self._done.is_set():
+            held.pop_undos[self._undo] = None
+        if popped is not None:
+            self._backend.start_soon(self._put_back, popped, held.delay_close())
 
-    def _admit_other_pops(self) -> None:
-        self._backend.held_leases.abandoned_pops.pop(self._undone, None)
-        self._undone.set()
+    def _end_undo(self) -> None:
+        self._backend.held_leases.pop_undos.pop(self._undo, None)
+        self._undo.end_try()
 
     async def _submit(self, allow_close: Callable[[], None]) -> None:
         self._error = Closed("this node is closed")
@@ -201,22 +218,20 @@ class _Attempt:
             assert isinstance(result, CallResult)
             self._reply, self._error = decode_reply(result.reply), None
             self._popped = find_popped(self._call.words, self._reply)
-            if self._is_abandoned:
-                self._abandon()
         except Exception as error:
             self._error = error
         finally:
             self._done.set()
             if self._popped is None:
-                self._admit_other_pops()
+                self._end_undo()
+            elif self._is_abandoned:
+                self._abandon()
             allow_close()
 
-    async def _put_back(self, allow_close: Callable[[], None]) -> None:
-        popped, self._popped = self._popped, None
+    async def _put_back(self, popped: Popped, allow_close: Callable[[], None]) -> None:
         try:
-            parts = () if popped is None else popped.split()
-            commands = [PutBack(self._call.bucket, part) for part in parts]
-            await _write_all(self._backend, commands, on_full=self._admit_other_pops)  # They make room.
+            commands = [PutBack(self._call.bucket, part) for part in popped.split()]
+            await _write_all(self._backend, commands, on_full=self._undo.end_try)
         finally:
-            self._admit_other_pops()
+            self._end_undo()
             allow_close()

@@ -107,8 +107,7 @@ async def test_stalled_remote_client_does_not_block_the_queue(tmp_path: Path, mo
             assert await blocking_pop(cluster.node("n1")._backend, BUCKET, BLPOP, None) == [b"q", b"a"]
 
 
-async def test_an_element_that_a_full_store_refuses_does_not_hold_up_other_pops(tmp_path: Path) -> None:
-    """Pops may be the only way to make room for it."""
+async def test_a_pop_never_overtakes_an_element_that_a_full_store_refuses(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, 1) as cluster:
         backend: Any = cluster.node("n1")._backend
         await write(backend, "RPUSH", "q", "a", "b")
@@ -124,6 +123,31 @@ async def test_an_element_that_a_full_store_refuses_does_not_hold_up_other_pops(
         backend.submit = refuse_put_back
         call.abandon()
         with trio.fail_after(DEADLINE_S):
-            assert await blocking_pop(backend, BUCKET, BLPOP, None) == [b"q", b"b"]
-        backend.submit = original
-        await wait_for_list(backend, [b"a"])
+            with pytest.raises(StorageFull, match="cancelled pop"):
+                await blocking_pop(backend, BUCKET, BLPOP, None)
+            backend.submit = original
+            assert await blocking_pop(backend, BUCKET, BLPOP, None) == [b"q", b"a"]
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_a_pop_waits_for_the_call_that_another_thread_has_just_abandoned(tmp_path: Path, is_remote: bool) -> None:
+    """The task of that call has not noticed its cancellation yet, and the list is empty."""
+    async with local_cluster(tmp_path, 1) as cluster, connect(cluster) as client, trio.open_nursery() as nursery:
+        backend: Any = (client if is_remote else cluster.node("n1"))._backend
+        await write(backend, "RPUSH", "q", "a")
+        original, has_popped, may_reply = backend.submit, trio.Event(), trio.Event()
+
+        async def delay_reply(command: Any) -> bytes:
+            result = await original(command)
+            has_popped.set()
+            await may_reply.wait()
+            return result
+
+        backend.submit = delay_reply
+        call = LoopCall(lambda: blocking_pop(backend, BUCKET, BLPOP, None), lambda: None)
+        nursery.start_soon(call.run)
+        await has_popped.wait()
+        call.abandon()
+        may_reply.set()
+
+        assert await blocking_pop(backend, BUCKET, BLPOP, 1e-9) == [b"q", b"a"]

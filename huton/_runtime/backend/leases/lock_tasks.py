@@ -38,6 +38,24 @@ class _Consumer(Protocol):
     def close(self) -> None: ...
 
 
+class PopUndo:
+    """The reversal of a blocking pop; see ``huton._runtime.backend.blocking``.
+
+    Attributes:
+        keys: the bucket and the keys of the pop.
+        tried: is set when the reversal ends, or when a full store next refuses it.
+    """
+
+    def __init__(self, keys: tuple[bytes, ...]) -> None:
+        self.keys: Final = keys
+        self.tried = trio.Event()
+
+    def end_try(self) -> None:
+        """Wake the pops that wait for the reversal."""
+        self.tried.set()
+        self.tried = trio.Event()
+
+
 class HeldLeases:
     """The locks, turns and jobs that are held or awaited through one node. Closing the node releases them.
 
@@ -48,7 +66,7 @@ class HeldLeases:
         consumers: the objects that hold the leases of jobs (``huton._api.queues.consumer``), by the name of the queue.
         release_counts: see ``huton._runtime.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts
             stay.
-        abandoned_pops: the bucket and keys of each blocking pop that is being undone, by the event that ends this.
+        pop_undos: the abandoned blocking pops whose elements are not back yet.
         write_behind: the cache writes that must finish before the locks are released.
         is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
         revoked: the fencing tokens that this process held before a rollback. The cluster may issue them again.
@@ -60,7 +78,7 @@ class HeldLeases:
         self.lanes: Final[dict[tuple[bytes, bool], object]] = {}
         self.consumers: dict[bytes, _Consumer] = {}
         self.release_counts: Final[dict[int, int]] = {}
-        self.abandoned_pops: Final[dict[trio.Event, tuple[bytes, ...]]] = {}
+        self.pop_undos: Final[dict[PopUndo, None]] = {}
         self.write_behind: Final = WriteBehind()
         self.is_cache_down = False
         self.revoked: Final[set[int]] = set()
@@ -129,8 +147,8 @@ class HeldLeases:
                 lease.mark_lost(NODE_CLOSED_REASON)
             for consumer in tuple(self.consumers.values()):
                 consumer.close()
-            for undone in self.abandoned_pops:
-                undone.set()  # The pops that wait for it now raise Closed.
+            for undo in self.pop_undos:
+                undo.end_try()  # The pops that wait for it now raise Closed.
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()
