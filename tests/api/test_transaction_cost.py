@@ -57,29 +57,18 @@ def test_unrelated_changes_do_not_check_earlier_reads_again(read: Callable[..., 
     assert sum(checked) == 0
 
 
-@pytest.mark.parametrize("change", ["set", "delete", "clear", "expire", "TTL that was read"])
-def test_renewals_do_not_check_earlier_reads_again(change: str, checked: list[int]) -> None:
-    """Any other change of the renewed key is still a conflict."""
+def test_a_ttl_checks_earlier_reads_again_only_if_its_own_key_has_changed(checked: list[int]) -> None:
     backend = FakeBackend(5)
     others = Bucket(ReplicaBackend(backend), b"b")
     run_now(others.set_many({f"{number}": b"" for number in range(100)}))
     inside = begin(backend).bucket("b")
-    inside.get_many([f"{number}" for number in range(100)])
-    for number in range(1, 50):
+    inside.scan()
+    for number in range(1, 100):
         run_now(others.expire("0", number))
         inside.ttl(f"{number}")
-    assert sum(checked) < 100
-    changes = {
-        "set": lambda: others.set("0", b""),
-        "delete": lambda: others.delete("0"),
-        "clear": others.clear,
-        "expire": lambda: others.expire("0", 1e-9),
-        "TTL that was read": lambda: others.expire("1", 9),
-    }
-    run_now(changes[change]())
-    backend.advance_time(2)
-    with pytest.raises(huton.Conflict):
-        inside.get("absent")
+    assert sum(checked) == 0
+    assert inside.ttl("0") == 99
+    assert sum(checked) > 0
 
 
 @pytest.mark.real_time

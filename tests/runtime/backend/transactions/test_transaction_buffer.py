@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from inspect import iscoroutine
 from math import inf
 from random import Random
@@ -274,6 +274,29 @@ def test_values_and_ttls_are_read_from_one_state(monkeypatch, changes_min):
                 break
             assert any(all(state[key][method] == result for key, method, result in seen) for state in states), seed
     assert conflicts > 50
+
+
+@pytest.mark.parametrize("has_operation", [False, True])
+@pytest.mark.parametrize("queries", range(7))
+def test_a_ttl_agrees_with_the_earlier_reads_whichever_query_a_write_precedes(queries, has_operation):
+    transaction = begin(bucket := new_bucket())
+    inside, backend, numbers = transaction.bucket("b"), bucket._backend, iter(range(100))
+    inside.get("b")
+    if has_operation:
+        add_one(inside, "a")
+    original = backend.query_at
+
+    def query_at(query, revision):
+        if next(numbers) == queries:
+            with huton.outside_transaction():
+                run_now(bucket.set("b", b"2"))
+                run_now(bucket.expire("a", 9))
+        return original(query, revision)
+
+    backend.query_at = query_at
+    with suppress(Conflict):
+        assert inside.ttl("a") == 3
+    assert next(numbers) > 0
 
 
 def test_a_read_after_an_operation_conflicts_unless_the_bucket_was_cleared():
