@@ -126,10 +126,10 @@ class StoredDeque[V](Handle[V, Any]):
     async def popleft(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the leftmost element.
 
-        If a pop with a *timeout* is cancelled, huton puts its element back before the next such pop through this node
-        begins. If the node is closed first, in an outage or while the store is full, that one element is lost. Any
-        other pop is an ordinary write: if it is cancelled or raises ``OutcomeUnknown``, it may have removed an element.
-        Each node serves its waiting callers in order of arrival.
+        If a pop with a *timeout* is cancelled, huton puts its element back. Once the call has ended, later such pops
+        through this node wait for that. If the node is closed first, in an outage or while the store is full, that one
+        element is lost. Any other pop is an ordinary write: if it is cancelled or raises ``OutcomeUnknown``, it may
+        have removed an element. Each node serves its waiting callers in order of arrival.
 
         An element that the codec cannot decode stays, and the error names the call that removes it. A pop with a
         *timeout* raises that error after a pause of up to a second, so that a consumer's loop does not spin. If the

@@ -109,15 +109,21 @@ async def undo_pop(backend: Backend, command: Command) -> None:
 
 
 async def _wait_for_undos(backend: NodeBackend, keys: tuple[bytes, ...], deadline: float) -> None:
-    """Wait until the pops from *keys* that are abandoned by now have been undone."""
+    """Wait until the pops from *keys* that are abandoned by now have been undone, or a full store refuses that."""
     held = backend.held_leases
     for undo in [each for each in held.pop_undos if each.keys == keys]:
         held.check_open()
-        if undo in held.pop_undos:
-            await _wait(
-                backend, undo.tried, deadline, "the cluster has not undone an earlier pop from this key in time"
-            )
-            held.check_open()
+        if undo not in held.pop_undos:
+            continue
+        woken = trio.Event()
+        undo.waiters[woken] = None
+        try:
+            await _wait(backend, woken, deadline, "the cluster has not undone an earlier pop from this key in time")
+        finally:
+            del undo.waiters[woken]
+            if woken.is_set():
+                undo.wake()
+        held.check_open()
         if undo in held.pop_undos:
             raise StorageFull("the store has no room to put back the element of a cancelled pop; nothing was popped")
 
@@ -209,7 +215,7 @@ class _Attempt:
 
     def _end_undo(self) -> None:
         self._backend.held_leases.pop_undos.pop(self._undo, None)
-        self._undo.end_try()
+        self._undo.wake()
 
     async def _submit(self, allow_close: Callable[[], None]) -> None:
         self._error = Closed("this node is closed")
@@ -231,7 +237,7 @@ class _Attempt:
     async def _put_back(self, popped: Popped, allow_close: Callable[[], None]) -> None:
         try:
             commands = [PutBack(self._call.bucket, part) for part in popped.split()]
-            await _write_all(self._backend, commands, on_full=self._undo.end_try)
+            await _write_all(self._backend, commands, on_full=self._undo.wake)
         finally:
             self._end_undo()
             allow_close()

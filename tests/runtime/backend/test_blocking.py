@@ -151,3 +151,33 @@ async def test_a_pop_waits_for_the_call_that_another_thread_has_just_abandoned(t
         may_reply.set()
 
         assert await blocking_pop(backend, BUCKET, BLPOP, 1e-9) == [b"q", b"a"]
+
+
+async def test_the_pops_that_wait_for_an_abandoned_one_keep_their_order(tmp_path: Path) -> None:
+    async with local_cluster(tmp_path, 1) as cluster:
+        node, replies = cluster.node("n1"), {}
+        backend: Any = node._backend
+        await write(backend, "RPUSH", "q", 0)
+        call = LoopCall(lambda: blocking_pop(backend, BUCKET, BLPOP, None), lambda: None)
+        await call.run()
+        original, may_write = backend.submit, trio.Event()
+
+        async def delay(command: Any) -> bytes:
+            await may_write.wait()
+            return await original(command)
+
+        async def pop(number: int) -> None:
+            replies[number] = await blocking_pop(backend, BUCKET, BLPOP, None)
+
+        backend.submit = delay
+        call.abandon()
+        (undo,) = backend.held_leases.pop_undos
+        async with trio.open_nursery() as nursery:
+            for number in range(8):
+                nursery.start_soon(pop, number)
+                await until(lambda: len(undo.waiters) == number + 1, "the waiter")  # noqa: B023
+            may_write.set()
+            for number in range(1, 8):
+                await until(lambda: len(replies) == number, "the pop")  # noqa: B023
+                await write(backend, "RPUSH", "q", number)
+        assert replies == {number: [b"q", b"%d" % number] for number in range(8)}

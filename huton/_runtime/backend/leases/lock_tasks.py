@@ -43,17 +43,17 @@ class PopUndo:
 
     Attributes:
         keys: the bucket and the keys of the pop.
-        tried: is set when the reversal ends, or when a full store next refuses it.
+        waiters: an event for each pop that waits for the reversal, in order of arrival.
     """
 
     def __init__(self, keys: tuple[bytes, ...]) -> None:
         self.keys: Final = keys
-        self.tried = trio.Event()
+        self.waiters: Final[dict[trio.Event, None]] = {}
 
-    def end_try(self) -> None:
-        """Wake the pops that wait for the reversal."""
-        self.tried.set()
-        self.tried = trio.Event()
+    def wake(self) -> None:
+        """Wake the first waiter, which wakes the next. trio would run them in random order if all woke at once."""
+        if self.waiters:
+            next(iter(self.waiters)).set()
 
 
 class HeldLeases:
@@ -148,7 +148,7 @@ class HeldLeases:
             for consumer in tuple(self.consumers.values()):
                 consumer.close()
             for undo in self.pop_undos:
-                undo.end_try()  # The pops that wait for it now raise Closed.
+                undo.wake()  # The pops that wait for it now raise Closed.
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()
