@@ -412,6 +412,8 @@ class Directory:
         if not self.owners or not self.had(self.now, "handover") or self.had(self.owners[-1][1], "crash", "hang"):
             return
         previous, opened_at = self.owners[-1]
+        if previous.ended_at <= node.started_at and self.had(previous.ended_at, "outage"):
+            return  # Neither its successor nor that node itself could open the storage, so this is a new start.
         if restores_on_start(previous.config):
             assert restores_on_start(node.config), f"a handover keeps restore on start: {node}"
         for program in self.running:

@@ -62,6 +62,13 @@ def test_random_history_keeps_each_promise(seed):
             marks=pytest.mark.long,
         ),
         pytest.param(
+            33930826,
+            "start:236 start:798 cancel:698 stop_service:439 start:379 start:89 cancel:596 close:758 break_storage:306 "
+            "close:281 stop_service:867",
+            id="a script starts after an outage has ended a handover",
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
             800339,
             "start:514 cancel:607 stop_service:144 start:59 break_storage:684 start:302 kill_node:831 kill_node:444 "
             "start:620 disturb_close:162 kill_node:16 stop_service:748",
