@@ -17,7 +17,7 @@ from huton._api.arguments import check_flag
 from huton._api.codecs import NO_CODEC, Coder
 from huton._api.paging import SCAN_TAG, decode_cursor
 from huton._runtime.backend.interface import Backend, Reader
-from huton._runtime.backend.transactions.tracked_entries import PageScan
+from huton._runtime.backend.transactions.read_set import PageScan
 from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.signatures import K
 from huton.core.kv.entry import KeyValue

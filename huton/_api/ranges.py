@@ -13,7 +13,7 @@ from huton._api.paging import SCAN_TAG, Page, encode_cursor
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.submit import submit_transaction
-from huton._runtime.backend.transactions.tracked_entries import PageScan
+from huton._runtime.backend.transactions.read_set import PageScan
 from huton.core.kv.commands import Delete, TransactionCommand
 from huton.core.kv.conditions import AtRevision, Condition, RangeUnchanged
 from huton.core.kv.entry import KeyValue

@@ -167,6 +167,7 @@ SIMULATED: Final = sorted(
             "_runtime/backend/leases/lock_lease.py",
             "_runtime/backend/fencing.py",
             "_runtime/backend/transactions/index_lookups.py",
+            "_runtime/backend/transactions/recent_changes.py",
             "_runtime/backend/transactions/tracked_entries.py",
             "_runtime/backend/transactions/transaction_buffer.py",
             "_runtime/eventloop/coroutines.py",

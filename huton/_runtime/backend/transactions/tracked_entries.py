@@ -13,13 +13,7 @@ from typing import Any
 
 import attrs
 
-from huton.core.kv.queries import ScanQuery
-
 # Any, throughout this module: ``KeyValue``, its subclass for collections, and the ``Entry`` of a coded bucket.
-
-
-class PageScan(ScanQuery, frozen=True, tag=3):
-    """A ``ScanQuery`` whose caller uses no TTLs. It has the same encoding."""
 
 
 class TrackedEntry:  # noqa: PLW1641  # each subclass gets the hash of its entry
