@@ -109,12 +109,12 @@ def test_an_interrupted_release_resumes_in_a_new_clone(monkeypatch):
     assert take_calls() == ["a", "wheel", "b"]
     assert recorded() == {"a": ("passed", first), "wheel": ("passed", first)}
 
-    second = commit({})
+    commit({})  # A rebase may replace this commit of the results, so no result names it.
     subprocess.run(["git", "clone", "-q", ".", "../second"], check=True)
     monkeypatch.chdir("../second")
 
     assert (release.run_release(jobs), take_calls()) == (True, ["wheel", "b", "c"])
-    assert recorded() == {"a": ("passed", first)} | dict.fromkeys(("wheel", "b", "c"), ("passed", second))
+    assert recorded() == dict.fromkeys(("a", "wheel", "b", "c"), ("passed", first))
     assert Path("dist/a.whl").exists()
     assert (release.run_release(jobs), take_calls()) == (True, [])
     assert (release.run_release(jobs, again=True), take_calls()) == (True, ["a", "wheel", "b", "c"])

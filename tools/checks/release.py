@@ -9,7 +9,7 @@ from contextlib import chdir, contextmanager
 from pathlib import Path
 from typing import Final
 
-from tools.checks.history import git, has_same_code, head, leads_to, uncommitted_changes
+from tools.checks.history import git, has_same_code, last_change, leads_to, uncommitted_changes
 from tools.checks.job import Job
 from tools.checks.level import LOGS, run_level
 from tools.checks.results import RESULTS, Result, Results
@@ -27,7 +27,7 @@ def run_release(jobs: Sequence[Job], *, again: bool = False, after_fix: bool = F
     """
     if changes := uncommitted_changes():
         sys.exit(f"A release checks HEAD, so commit or revert these changes first:\n{changes}")
-    commit = head()
+    commit = last_change()
 
     def still_counts(job: Job, result: Result) -> bool:
         if again:
