@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import signal
 
 import django
 from celery import Celery
+from celery.signals import worker_process_shutdown
 from django.core.cache import cache
 
 from huton.contrib.django import get_node
@@ -20,6 +22,12 @@ app.conf.worker_prefetch_multiplier = 0
 
 if os.environ["OPEN_BEFORE_FORK"]:
     cache.add("opened", True)
+
+
+@worker_process_shutdown.connect
+def ignore_sigterm(**_: object) -> None:
+    """billiard blocks SIGTERM only in the main thread while an exiting worker holds the pool's lock."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 
 @app.task
