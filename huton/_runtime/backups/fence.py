@@ -63,7 +63,7 @@ class ClaimRecord(msgspec.Struct, frozen=True):
 
     Attributes:
         site: identifies the data directory, and differs in a copy or a volume snapshot of it.
-        claim, is_idle: those of its last instance.
+        claim, is_idle: those of its last instance. The claim is "" once that instance has begun to withdraw it.
     """
 
     cluster_id: str
@@ -142,18 +142,29 @@ class Fence:
         record = self._record
         if not self.is_covered or (record is not None and (record.term, record.is_idle) == (term, self.is_idle)):
             return
-        temporary = self._path.with_suffix(".new")
 
         def save() -> ClaimRecord:
             new = ClaimRecord(cluster_id, term, str(self.store.url), self.describe_site(), self.claim, self.is_idle)
-            write_durably(temporary, msgspec.json.encode(new))
-            files.replace(temporary, self._path)  # An older record has an older term, or another boot id.
+            self._write_record(new)
             return new
 
         try:
             self._record = await self._env.offload.run_sync(save)
         except OSError as error:
             raise StorageError(f"{self._path}: {error.strerror or error}") from error
+
+    def _write_record(self, record: ClaimRecord) -> None:
+        temporary = self._path.with_suffix(".new")
+        write_durably(temporary, msgspec.json.encode(record))
+        files.replace(temporary, self._path)  # An older record has an older term, or another boot id.
+
+    def _disown_record(self) -> None:
+        """Keep the next start from continuing the claim, but let it replace the unacknowledged writes in the log."""
+        try:
+            record = msgspec.json.decode(self._path.read_bytes(), type=ClaimRecord)
+            self._write_record(msgspec.structs.replace(record, claim=""))
+        except OSError, msgspec.DecodeError:  # A full disk must not keep an earlier instance fenced.
+            files.remove_file(self._path)
 
     def describe_site(self) -> str:
         status = self._config.data_dir.stat()
@@ -228,7 +239,7 @@ class Fence:
         with trio.move_on_after(WITHDRAWAL_S, shield=True):
             try:
                 if self.is_covered:
-                    await self._env.offload.run_sync(partial(files.remove_file, self._path))
+                    await self._env.offload.run_sync(self._disown_record)
                 for path in list_claims(await self.store.names(TIMELINES)):
                     if path.endswith(f"{self._unique.hex()}.claim"):
                         await self.store.delete(path)

@@ -67,9 +67,10 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     if storage.cluster_info is None:
         return storage
     record = await fence.read_record(storage.cluster_info.cluster_id.hex(), storage.log_bounds.hard_state.term)
-    if is_restart and record is not None:
+    claim = record and record.claim
+    if is_restart and claim:
         with reporting_errors(fence), suppress(FileNotFoundError):  # The survey tells a lost mount from an empty one.
-            if list_claims(await fence.store.names(TIMELINES))[-1:] > [record.claim]:
+            if list_claims(await fence.store.names(TIMELINES))[-1:] > [claim]:
                 raise Fenced(f"a later instance has started from {fence.store.url}. {FENCED_REMEDY}")
     await verify_state(env, storage)
     local = await read_stopped(config, env, storage)
@@ -81,7 +82,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
     with reporting_errors(fence):
         survey, standing = await compare(fence.store, local, origin)
-        is_latest = record is not None and record.claim == max(survey.claims, default="") and not standing.is_outdated
+        is_latest = claim and claim == max(survey.claims, default="") and not standing.is_outdated
         if record is not None and is_latest and record.site == fence.describe_site():
             fence.continue_claim(record, survey.claims[record.claim])
             return storage

@@ -8,7 +8,7 @@ import pytest
 
 from huton.sim.mutation.mutants import read_mutants
 from tests.guarantees.fencing.broken import MUTANTS
-from tests.guarantees.fencing.model import check_history, draw_history
+from tests.guarantees.fencing.model import Setup, check_history, draw_history
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
 
@@ -20,6 +20,13 @@ def test_every_acknowledged_write_is_restorable_at_every_instant(seed):
 
 def test_a_start_that_is_fenced_just_before_it_is_ready_ends():
     check_history(*draw_history(4220))
+
+
+def test_a_directory_that_closed_during_its_first_write_is_restored():
+    steps = (
+        "start:939 settle:906 delay_uploads:766 start:465 start:67 kill:603 deliver:740 start:478 close:54 start:892"
+    )
+    check_history(Setup(storage="directory", merge_after=8, seed=30368403), steps)
 
 
 def test_each_mutant_applies_to_the_code():
