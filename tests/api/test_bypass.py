@@ -11,6 +11,7 @@ import pytest
 
 import huton
 from huton.tasks import Tasks
+from tests.api.bridge.received_connections import close_received_connections  # noqa: F401 - a fixture
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

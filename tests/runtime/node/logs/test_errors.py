@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from pathlib import Path
+from threading import get_ident
 from typing import Any
 
 import attrs
@@ -107,7 +108,10 @@ async def test_unexpected_error_closes_only_its_connection(
     """The peer is redialled, as after any broken connection."""
     errors = ErrorInjector()
     owner, name = INJECTION_POINTS[place]
-    monkeypatch.setattr(owner, name, errors.before(getattr(owner, name)))
+    original, thread = getattr(owner, name), get_ident()
+    struck = errors.before(original)
+    # A client that another test has left open in the background must not take an error.
+    monkeypatch.setattr(owner, name, lambda *args: (struck if get_ident() == thread else original)(*args))
     one, two = RecordingNode("one"), RecordingNode("two")
     one.links.reconcile([two.member])
     two.links.reconcile([one.member])
