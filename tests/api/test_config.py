@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from huton.config import MAP_SIZE_BYTES_MIN, Address, Config, restores_on_start
+from huton.config import MAP_SIZE_BYTES_MIN, Address, Config, make_directory_config, restores_on_start
 from huton.errors import ConfigError
 
 
@@ -115,6 +115,14 @@ def test_existing_directory_named_tilde_is_still_used(tmp_path: Path, monkeypatc
     (tmp_path / "~/data").mkdir(parents=True)
 
     assert Config(name="one", data_dir="~/data").data_dir == Path("~/data")
+
+
+@pytest.mark.parametrize("setting", ["restore", "cluster_key_file", "credentials_file"])
+def test_open_makes_a_relative_path_absolute(setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node process has another working directory, and the program may change its own."""
+    monkeypatch.chdir(tmp_path)
+    config = make_directory_config("data", {setting: "file"})
+    assert (config.data_dir, getattr(config, setting)) == (tmp_path / "data", tmp_path / "file")
 
 
 def test_data_dir_may_be_arbitrary_bytes() -> None:

@@ -257,6 +257,7 @@ FEATURES = {
         "guarantees/promises/test_tasks.py",
         "tasks/test_guarantees.py",
         *_files("tasks", "hooks limits pools retries workflows"),
+        "cli/commands/test_replay.py::test_each_change_gets_its_verdict",
     ],
     "Redis": ["server/redis/test_libraries.py"],
     "HTTP": _pages("reference/http"),

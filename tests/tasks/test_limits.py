@@ -310,6 +310,15 @@ def test_invalid_limits_are_refused(options):
         Tasks("unused").task(lambda a: a, **options)
 
 
+@pytest.mark.parametrize("option", ["per_key", "total"])
+def test_a_shared_limit_allows_1_to_10_000_runs(option):
+    for count in (1, 10_000):
+        assert getattr(Tasks("unused").limit("api", **{option: count}), option) == count
+    for count in (0, 10_001):
+        with pytest.raises(huton.InvalidRequest, match=option):
+            Tasks("unused").limit("api", **{option: count})
+
+
 @pytest.mark.parametrize("key", [1.5, [1], {"a"}])
 def test_a_key_must_have_one_form_in_every_process(key):
     with pytest.raises(huton.InvalidRequest, match="limit_by"):

@@ -467,6 +467,15 @@ def test_wrong_type_at_commit_writes_nothing() -> None:
     assert run_now(store.bucket.count()) == 1
 
 
+def test_remove_takes_the_first_occurrence_from_a_deque_in_a_thread() -> None:
+    deque = Store().begin().as_deque("deque")
+    deque.extend([1, 2, 1])
+    deque.remove(1)
+    with pytest.raises(ValueError, match="not in the deque"):
+        deque.remove(3)
+    assert list(deque) == [2, 1]
+
+
 def test_key_methods_and_collections_see_each_other() -> None:
     store = Store()
     for key in ("string", "old", "set"):

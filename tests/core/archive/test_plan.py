@@ -182,6 +182,13 @@ def test_a_quiet_moment_before_the_first_base_restores_the_backup_of_the_start(p
     assert plan.restore_plan(prefix.survey(), moment_ms).name == old.backup
 
 
+def test_such_a_moment_restores_the_backup_of_an_old_release(prefix: Prefix) -> None:
+    prefix.objects[old := backup_name("aaaaaaaa", 0, 5)] = b""
+    new, moment_ms = prefix.start(), prefix.tick()
+    new.store(BASE).write()
+    assert plan.restore_plan(prefix.survey(), moment_ms).name == old
+
+
 def test_before_ignores_the_backup_of_a_stale_reader(prefix: Prefix) -> None:
     service, reader = prefix.create(), prefix.start()
     service.write().back_up()

@@ -15,6 +15,8 @@ import trio
 
 import huton._lmdb.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
+from huton._runtime.backups.directory import backup_name
+from huton._runtime.node.restore import read_header
 from huton.config import Address
 from huton.errors import CorruptRecord
 from tests.runtime.node.clocks import HOUR, Machine
@@ -190,6 +192,24 @@ async def test_a_directory_refuses_each_backup_but_the_one_that_it_began_with(tm
     await start("new", first)
     with pytest.raises(ConfigError, match="is not restored"):
         await start("new", second.rename(first))
+
+
+@pytest.mark.slow
+async def test_a_scheduled_backup_is_recognized_by_its_name_once_it_has_expired(tmp_path: Path) -> None:
+    async def start(backup: Path) -> None:
+        async with open_node(restore_config(tmp_path / "new", backup)) as node:
+            await node.wait_ready()
+
+    async with open_node(single_node_config(tmp_path / "old")) as node:
+        await write(node, 1)
+        header = read_header(file := await back_up(node, tmp_path / "first"))
+    own, later = (tmp_path / backup_name(header.cluster_id.hex()[:8], 0, header.revision + step) for step in (0, 1))
+    await start(file.rename(own))
+    own.unlink()
+
+    await start(own)
+    with pytest.raises(ConfigError, match="is not restored"):
+        await start(later)
 
 
 @pytest.mark.slow

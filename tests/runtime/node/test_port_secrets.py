@@ -127,6 +127,14 @@ def test_no_port_admits_a_client_or_member_without_a_secret(
     check_promise(tmp_path, caplog, credentials, members)
 
 
+def test_an_admin_token_alone_does_not_protect_the_peer_port(tmp_path: Path) -> None:
+    settings = {"bind": "127.0.0.1:0", "admin_token": "secret", "shared": False, **PATIENT}
+    with pytest.raises(huton.ConfigError, match="client_token"):
+        huton.sync.open(tmp_path / "plain", **settings)
+    with huton.sync.open(tmp_path / "encrypted", cluster_key=KEY, **settings) as node:
+        node.wait_ready()
+
+
 @pytest.mark.slow
 def test_insecure_leaves_the_other_ports_open(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     peer, resp, http = free_addresses(3)
