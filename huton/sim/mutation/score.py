@@ -11,10 +11,12 @@ import os
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import cache
 from itertools import count, islice
 from pathlib import Path
 from statistics import median
+from threading import Lock  # noqa: TID251  # outside the simulation
 from typing import Final
 
 import attrs
@@ -44,6 +46,9 @@ MIX_RUNS_PER_ROUND: Final = 8
 """How many runs of the default mix, which are mostly short, precede each pair of a saved and a long run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
+
+_simulating: Final = Lock()
+"""A run may patch the standard library, and ``shutil.rmtree`` fails if ``os.lstat`` changes while it works."""
 
 
 @attrs.frozen
@@ -139,7 +144,9 @@ def failing_schedule(result: MutantResult) -> Schedule:
 def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s: int) -> MutantResult:
     saved = sorted(saved, key=lambda file: file.name != mutant.saved_run)
     false_alarms: list[str] = []
-    with mutated_package(mutant) as directory:
+    stack = ExitStack()
+    directory = stack.enter_context(mutated_package(mutant))
+    try:
         while True:
             arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
             output = run_in_copy(
@@ -151,6 +158,9 @@ def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s
             false_alarms.append(result.run)
             if result.run.partition(" ")[0].endswith(".jsonl"):
                 saved = [file for file in saved if not result.run.startswith(file.name)]
+    finally:
+        with _simulating:
+            stack.close()
 
 
 def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
@@ -171,7 +181,8 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
 @cache
 def fails_without_mutant(schedule: Schedule) -> bool:
     """Return whether *schedule* fails on the unmodified code. Such a failure does not count as catching a mutant."""
-    return simulate(schedule).failure is not None
+    with _simulating:
+        return simulate(schedule).failure is not None
 
 
 def cpu_seconds() -> float:
