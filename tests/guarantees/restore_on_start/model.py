@@ -6,6 +6,7 @@ Every acknowledged write is restorable at every instant. ``tests.guarantees.fenc
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tarfile
 from contextlib import suppress
@@ -686,6 +687,9 @@ class Deployment:
             moment, expected = self.random.choice(self.moments)
             machine, state = await self.restore("", "--at", f"{moment:.3f}")
             is_kept = self.world.time() - moment < KEEP * self.setup.interval
+            if is_kept and (good := re.search(r"next good time is (\S+)", str(state))):
+                # A quiet moment before an archive's first base needs a scheduled backup, which may have expired.
+                machine, state = await self.restore("", "--at", good[1])
             if isinstance(state, State) or is_kept:
                 assert state == expected, f"a moment restores: {moment:.3f} has {state}, expected {expected}"
                 return machine, state
