@@ -11,18 +11,16 @@ import os
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from functools import cache
 from itertools import count, islice
 from pathlib import Path
 from statistics import median
-from threading import Lock  # noqa: TID251  # outside the simulation
 from typing import Final
 
 import attrs
 
 from huton._util.system.boot_clock import process_time
-from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
+from huton.sim.campaign import CampaignConfig, create_pool, reduce_gc_frequency
 from huton.sim.interrupts import run_python
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
@@ -46,9 +44,6 @@ MIX_RUNS_PER_ROUND: Final = 8
 """How many runs of the default mix, which are mostly short, precede each pair of a saved and a long run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
-
-_simulating: Final = Lock()
-"""A run may patch the standard library, and ``shutil.rmtree`` fails if ``os.lstat`` changes while it works."""
 
 
 @attrs.frozen
@@ -144,9 +139,7 @@ def failing_schedule(result: MutantResult) -> Schedule:
 def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s: int) -> MutantResult:
     saved = sorted(saved, key=lambda file: file.name != mutant.saved_run)
     false_alarms: list[str] = []
-    stack = ExitStack()
-    directory = stack.enter_context(mutated_package(mutant))
-    try:
+    with mutated_package(mutant) as directory:
         while True:
             arguments = (str(mutant.path), str(first_seed), str(budget_s), *map(str, saved))
             output = run_in_copy(
@@ -158,9 +151,6 @@ def _run_mutant(mutant: Mutant, saved: Sequence[Path], first_seed: int, budget_s
             false_alarms.append(result.run)
             if result.run.partition(" ")[0].endswith(".jsonl"):
                 saved = [file for file in saved if not result.run.startswith(file.name)]
-    finally:
-        with _simulating:
-            stack.close()
 
 
 def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
@@ -181,8 +171,9 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
 @cache
 def fails_without_mutant(schedule: Schedule) -> bool:
     """Return whether *schedule* fails on the unmodified code. Such a failure does not count as catching a mutant."""
-    with _simulating:
-        return simulate(schedule).failure is not None
+    # A run may patch the standard library, which would disturb the threads of the other mutants.
+    with create_pool(1) as pool:
+        return pool.submit(simulate, schedule).result().failure is not None
 
 
 def cpu_seconds() -> float:
