@@ -50,7 +50,7 @@ def _redis(agent: str, chosen: Sequence[str]) -> Sequence[str]:
 
 
 def _rq(_agent: str, chosen: Sequence[str]) -> Sequence[str]:
-    return (*_pytest("rq"), "-pshort_pubsub_waits", *(chosen or ["tests"]))
+    return (*_pytest("rq"), "-pshort_pubsub_waits", "-pforked_processes", *(chosen or ["tests"]))
 
 
 def _django(_agent: str, chosen: Sequence[str]) -> Sequence[str]:
