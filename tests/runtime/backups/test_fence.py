@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shutil
 from contextlib import nullcontext
+from errno import ENOSPC
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -143,6 +145,21 @@ def test_an_instance_resumes_after_jobs_that_only_read(storage, keys):
         await put(production, "b")
         await production.kill()
         assert await keys_of(await start(deployment)) == keys + "b"
+
+
+def test_an_instance_resumes_after_a_job_whose_disk_is_full_when_it_closes(monkeypatch):
+    @Setup().run
+    async def _(deployment):
+        service, job = await start(deployment, "a"), await start(deployment)
+        assert await keys_of(job) == "a"
+        with monkeypatch.context() as patch:
+            patch.setattr("huton._runtime.backups.fence.write_durably", write := Mock(side_effect=OSError(ENOSPC, "")))
+            await job.stop()
+        await trio.sleep(FENCED_CHECK_S + 1)
+
+        await put(service, "b")
+        assert write.called and not (job.disk / "claim").exists()
+        assert await restorable(deployment) == "ab"
 
 
 def test_an_instance_that_resumes_shows_the_write_that_a_job_has_seen(monkeypatch):
