@@ -25,16 +25,19 @@ from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.restore import InitialState, read_origin, restore_error, save_origin
 from huton._util.system.loggers import get_logger
 from huton.config import Config
-from huton.core.archive.commits import find_pending, fork_point, list_claims
+from huton.core.archive.commits import find_pending, fork_point, has_user_write, list_claims
 from huton.core.archive.history import TIMELINES
 from huton.core.archive.plan import choices, conflicts
 from huton.core.archive.prefix import survey_prefix
 from huton.core.archive.standing import LocalData, Standing, has_skipped_restore
 from huton.core.archive.survey import Survey
+from huton.core.raft.types import Index
 from huton.core.storage.interface import Storage
 from huton.errors import ConfigError, Fenced, FormatTooNew
 
 log: Final = get_logger("huton.backup")
+
+LOG_PAGE_BYTES: Final = 1 << 20
 
 REMEDY: Final = (
     "To continue from the backups, start with an empty data directory. "
@@ -85,6 +88,8 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
         is_latest = claim and claim == max(survey.claims, default="") and not standing.is_outdated
         if record is not None and is_latest and record.site == fence.describe_site():
             fence.continue_claim(record, survey.claims[record.claim])
+            # A crash may have come between the sync of the first write and the update of the record.
+            fence.must_write = record.is_idle and await env.offload.run_sync(partial(_has_logged_write, storage))
             return storage
         decide = partial(_must_restore, config, fence, local, is_covered=record is not None)
         # Only a comparison after the claim is final. The first one stops a hopeless start before it fences.
@@ -104,6 +109,17 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     )
     set_aside = partial(set_data_aside, env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
     return await env.offload.run_sync(set_aside)
+
+
+def _has_logged_write(storage: Storage) -> bool:
+    """Return whether the log of *storage* has a write of a user."""
+    first, last = storage.log_bounds.base.index + 1, storage.log_bounds.last_index
+    while first <= last:
+        entries = storage.read_log(Index(first), last, LOG_PAGE_BYTES)
+        if any(map(has_user_write, entries)):
+            return True
+        first += len(entries)
+    return False
 
 
 def _must_restore(
@@ -128,6 +144,8 @@ def _must_restore(
         catalog = survey.catalog(timeline.name)
         end = catalog.last or next(reversed(catalog.segments), None)
         is_replaceable &= (is_idle or is_stored) if end is None else bool(catalog.leading_to(end.last))
+        seen = local.history.seen if local.history else {}
+        is_replaceable &= all(each.revision >= seen.get(each.cluster, -1) for each in found)
     if is_outdated or (found and is_replaceable):
         subject = describe_outdated(config, fence.store) if is_outdated else f"{config.data_dir} must be restored"
         if not (is_covered or is_idle or is_stored):

@@ -321,6 +321,38 @@ def test_a_directory_is_replaced_although_it_has_a_write_that_was_never_acknowle
         assert await keys_of(old) == "ab"
 
 
+@pytest.mark.parametrize("write", ["set", "rate limit"])
+def test_a_restart_stores_a_first_write_that_only_the_log_has(write):
+    @Setup().run
+    async def _(deployment):
+        await (await start(deployment, "a")).stop()
+        job = await start(deployment)
+        record, job.requests_left = (job.disk / "claim").read_bytes(), 0
+        with trio.move_on_after(1):
+            await (put(job, "w") if write == "set" else job.node.rate_limit("r", 1, per=3600))
+        await job.kill()
+        (job.disk / "claim").write_bytes(record)  # The crash came between the log's sync and the record's update.
+        before = stored(deployment, ".segment")
+
+        await job.start(**deployment.settings)
+        assert stored(deployment, ".segment") != before
+        keys = await keys_of(job)
+        await job.stop()
+        assert await restorable(deployment) == keys == ("aw" if write == "set" else "a")
+
+
+def test_a_reader_keeps_its_directory_if_the_backups_have_lost_what_it_restored():
+    @Setup().run
+    async def _(deployment):
+        await (await start(deployment, "a")).stop()
+        await (job := await start(deployment)).stop()
+        for name in stored(deployment, (".segment", ".backup")):
+            (deployment.world.backups / name).unlink()
+
+        await job.start(**deployment.settings)
+        assert await keys_of(job) == await restorable(deployment) == "a"
+
+
 def test_writes_without_restore_on_start_are_stored_before_the_node_serves():
     @Setup().run
     async def _(deployment):
