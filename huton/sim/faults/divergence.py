@@ -42,10 +42,9 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     check.note_state(member, replica.state)
 
     def operate() -> None:
-        if not check.pending_work():
-            return
+        # Even after a repair, a snapshot that is still on its way can bring the difference back.
         world.call_later(OPERATOR_INTERVAL_NS, operate)
-        if _needs_operator(world):
+        if check.pending_work() and _needs_operator(world):
             kept = _state_to_keep(world, check)
             for other in world.members.values():
                 if other.replica is not None and planted_value(other) != kept:
