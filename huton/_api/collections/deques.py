@@ -127,9 +127,10 @@ class StoredDeque[V](Handle[V, Any]):
         """Remove and return the leftmost element.
 
         If a pop with a *timeout* is cancelled, huton puts its element back. Once the call has ended, later such pops
-        through this node wait for that. If the node is closed first, in an outage or while the store is full, that one
-        element is lost. Any other pop is an ordinary write: if it is cancelled or raises ``OutcomeUnknown``, it may
-        have removed an element. Each node serves its waiting callers in order of arrival.
+        through this node wait for that. If the node is closed first, in an outage or while the store is full, that
+        element is lost. The elements of concurrent pops can return in another order. Any other pop is an ordinary
+        write: if it is cancelled or raises ``OutcomeUnknown``, it may have removed an element. Each node serves its
+        waiting callers in order of arrival.
 
         An element that the codec cannot decode stays, and the error names the call that removes it. A pop with a
         *timeout* raises that error after a pause of up to a second, so that a consumer's loop does not spin. If the
