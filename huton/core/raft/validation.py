@@ -42,8 +42,8 @@ CLUSTER_TIME_MAX: Final = 3 << 61
 CLUSTER_TIME_STEP_MAX: Final = 3 << 56
 """The furthest that a received cluster time (the replicated clock) may be ahead of the member's own: 6.8 years.
 
-A member that has no cluster time yet accepts any value up to ``CLUSTER_TIME_MAX`` (219 years). It still rejects an
-entry that is more than 6.8 years ahead of the cluster time in the same message.
+A member with an empty log and no cluster time accepts any value up to ``CLUSTER_TIME_MAX`` (219 years). It still
+rejects an entry that is more than 6.8 years ahead of the cluster time in the same message.
 """
 
 ValidationProblem = tuple[str, int]
@@ -94,6 +94,6 @@ def _validate_times(state: RaftState, message: AppendEntries) -> ValidationProbl
 
 def _validate_cluster_time(state: RaftState, cluster_time: int) -> ValidationProblem | None:
     known = max(state.cluster_time, state.log.last_cluster_time)
-    if cluster_time > (known + CLUSTER_TIME_STEP_MAX if known else CLUSTER_TIME_MAX):
+    if cluster_time > (known + CLUSTER_TIME_STEP_MAX if known or state.log.last_index else CLUSTER_TIME_MAX):
         return "a cluster time that is years in the future", cluster_time
     return None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, get_args
 
@@ -13,7 +13,18 @@ from huton.core.raft import validation
 from huton.core.raft.configurations import encode_configuration
 from huton.core.raft.messages import AppendEntries, Message, PreVoteReply, TimeoutNow
 from huton.core.raft.state import RaftState
-from huton.core.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Index, Member, NodeId, Snapshot, Term
+from huton.core.raft.types import (
+    DATA_VERSION,
+    Configuration,
+    Entry,
+    EntryKind,
+    Index,
+    Member,
+    NodeId,
+    RecoveredState,
+    Snapshot,
+    Term,
+)
 from huton.core.replica import Send
 from huton.core.statemachine import StateReader
 from huton.core.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
@@ -84,11 +95,28 @@ class MessageDrills(Check):
         self._expect_refusal(partial(_feed, small), frame[: -len(payload)])
         self._expect_refusal(partial(_feed, reader), frame[1:3])
 
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        """Check the limits on the cluster time that apply to a member with an empty log."""
+        if member.replica is None or (state := member.replica.raft.state).log.last_index or state.cluster_time:
+            return
+        term, index = state.current_term, Index(0)
+        append = partial(
+            AppendEntries, term=term, prev_log_index=index, prev_log_term=term, leader_commit=index, round=0
+        )
+        for excess in (0, 1):
+            ahead = Entry(term, EntryKind.NOOP, validation.CLUSTER_TIME_STEP_MAX + excess, b"")
+            messages = append(entries=(), stamp=validation.CLUSTER_TIME_MAX + excess), append(entries=(ahead,), stamp=0)
+            self._expect_verdict(member, state, messages, excess)
+
+    def _expect_verdict(self, member: SimMember, state: RaftState, messages: Iterable[Message], excess: int) -> None:
+        for message in messages:
+            if (validation.validate_message(state, message) is not None) != bool(excess):
+                raise self.violation(f"{member.name} misjudges {message}, which exceeds a limit by {excess}")
+
     def on_elected(self, member: SimMember, state: RaftState) -> None:
         """Check that each limit on a plausible number is exact, because all members must agree on it."""
         time = max(state.cluster_time, state.log.last_cluster_time)
-        time_max = time + validation.CLUSTER_TIME_STEP_MAX if time else validation.CLUSTER_TIME_MAX
-        entry_max = time + validation.CLUSTER_TIME_STEP_MAX
+        time_max = time + validation.CLUSTER_TIME_STEP_MAX
         term, index = state.current_term, state.log.last_index
         append = partial(
             AppendEntries, term=term, prev_log_index=index, prev_log_term=term, leader_commit=index, round=0
@@ -101,11 +129,10 @@ class MessageDrills(Check):
                 ),
                 append(entries=(), stamp=time_max + excess),
                 append(entries=(Entry(term, EntryKind.NOOP, time_max + excess, b""),), stamp=time_max),
-                append(entries=(Entry(term, EntryKind.NOOP, entry_max + excess, b""),), stamp=time),
+                append(entries=(Entry(term, EntryKind.NOOP, time_max + excess, b""),), stamp=time),
             ]
-            for message in messages if term < validation.COUNTER_STEP_MAX else []:
-                if (validation.validate_message(state, message) is not None) != bool(excess):
-                    raise self.violation(f"{member.name} misjudges {message}, which exceeds a limit by {excess}")
+            if term < validation.COUNTER_STEP_MAX:
+                self._expect_verdict(member, state, messages, excess)
         data = encode_configuration(state.configuration)
         for damaged in (data[:-1], data + b"\0"):
             entries = (Entry(term, EntryKind.CONFIGURATION, time, damaged),)

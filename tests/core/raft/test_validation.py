@@ -95,6 +95,10 @@ def test_large_jump_in_cluster_time_is_refused() -> None:
     assert refused(follower, Receive(N2, late), YEARS)
     assert refused(follower, Receive(N2, attrs.evolve(late, stamp=5, entries=(entry,))), YEARS)
 
+    young = make_raft(log_terms=[1])
+    young.state.cluster_time = young.state.log.last_cluster_time = 0
+    assert refused(young, Receive(N2, late), YEARS)
+
     new_member = make_raft()
     assert not of_type(new_member.step(NOW, Receive(N2, late)), MessageRefused)
 
