@@ -28,6 +28,7 @@ from huton.core.replica.watchers import Watchers
 from huton.core.wire.forwarding import ForwardWrites
 from huton.errors import NoLeader
 from huton.sim.base_check import Check
+from huton.sim.checks.divergence import PLANTED_KEY
 from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
@@ -126,7 +127,9 @@ class _Process:
             self._is_checkpointing = False
         for effect in step.effects:
             if type(effect) is Checkpoint:
-                require(effect.snapshot.index > self._checkpoint_index, "a checkpoint must have new entries")
+                # The fault ``diverge`` changes the state without an entry.
+                is_new = effect.snapshot.index > self._checkpoint_index or PLANTED_KEY in dict(effect.changes)
+                require(is_new, "a checkpoint must have new entries")
                 self._checkpoint_index, self._is_checkpointing = effect.snapshot.index, True
         if new.disk_full and new.restoring is None and not (self._is_checkpointing or self._replica.is_applying):
             require(new.applied == new.checkpoint_index, "a full disk must get a checkpoint at once")
