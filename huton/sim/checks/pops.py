@@ -80,4 +80,6 @@ class PopConservation(Check):
     def _is_final(self, called_at: int, has_receipt: bool) -> bool:
         """Return whether an element cannot return after this delivery. During faults, a confirmation may be lost."""
         world = self.world
+        if has_receipt and called_at <= world.workloads_of(PopClient)[0].ledger.outage_at:
+            return False  # A request that began during the faults may time out long after them.
         return not has_receipt or (world.healed and called_at >= world.healed_at + world.options.grace_ns)

@@ -76,6 +76,7 @@ class PopLedger:
         submitted_by: the process that submitted each encoded command.
         processes: the server in each member's latest process.
         confirmed_late: how often an element's pop and its confirmation were so slow that its receipt could expire.
+        outage_at: when a broker last reported an outage to a client, and so left the receipts that it held to expire.
     """
 
     def __init__(self) -> None:
@@ -84,6 +85,7 @@ class PopLedger:
         self.submitted_by: dict[bytes, PopProcess] = {}
         self.processes: dict[str, PopProcess] = {}
         self.confirmed_late: Counter[bytes] = Counter()
+        self.outage_at = -1
 
 
 class PopProcess(SimBackend):
@@ -103,7 +105,7 @@ class PopProcess(SimBackend):
         self._reads = self._draws = 0
         self.has_lost_outcome = False
         self._incarnation = member.incarnation
-        self._ledger = ledger
+        self.ledger = ledger
         self.unconfirmed = 0
         self._pops: dict[bytes, tuple[int, list[bytes]]] = {}  # The latency and the elements, by receipt.
         mode = (member.number + member.incarnation) % 4
@@ -125,7 +127,7 @@ class PopProcess(SimBackend):
 
     async def submit(self, command: CommandSource) -> bytes:
         data = command if isinstance(command, bytes) else command()
-        self._ledger.submitted_by[data] = self
+        self.ledger.submitted_by[data] = self
         returned = None
         if isinstance(decoded := decode_command(data), SettleReceipts):
             returned = decoded.returned
@@ -160,7 +162,7 @@ class PopProcess(SimBackend):
             slow_tenths = SLOW_TENTHS if self.server.is_broker else SLOW_TENTHS_WITHOUT_HOLD
             for pop_ns, elements in [self._pops[receipt] for receipt in command.delivered]:
                 if pop_ns + latency_ns >= slow_tenths * receipts.RECEIPT_TTL_NS // 10:
-                    self._ledger.confirmed_late.update(elements)
+                    self.ledger.confirmed_late.update(elements)
 
     async def confirm_read(self) -> None:
         self._reads += 1
@@ -276,8 +278,10 @@ class PopConnection:
         return self._input.pop() if self._input else b""
 
     async def send(self, pieces: Sequence[bytes]) -> None:
+        if b"-LOADING" in (data := b"".join(pieces)):
+            self._process.ledger.outage_at = self._process.world.now
         if not self._is_gone:
-            self.replies += b"".join(pieces)
+            self.replies += data
 
     async def watch_for_disconnect(self, outcome: CallbackFuture[bytes], disconnected: Callable[[], None]) -> bytes:
         self._disconnected = disconnected
