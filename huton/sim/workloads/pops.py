@@ -255,6 +255,9 @@ class PopConnection:
         self.receipt = decoded.receipt if isinstance(decoded, PopWithReceipt) else None
         try:
             return await self._process.submit(command)
+        except OutcomeUnknown:
+            self._process.ledger.outage_at = self._process.world.now  # A broker disconnects instead of replying.
+            raise
         finally:
             self.is_attempting, self.attempted_at = False, self._process.world.now
 
