@@ -49,6 +49,7 @@ class SimDisk(Generic[MemberT]):
         queue: the process's pending disk operations.
         capacity: the size of the largest state that the member can save, or 0 for no limit.
         has_stalled: whether the process has had to defer a checkpoint.
+        recovers_at: the end of its last checkpoint that began after that, and before the faults ended.
         slowdowns: the latency multiplier of each active fault, by fault id.
     """
 
@@ -70,6 +71,7 @@ class SimDisk(Generic[MemberT]):
         spread = round(options.capacity_bytes * options.capacity_spread)
         self.capacity = options.capacity_bytes - (spread and world.rng.between(0, spread, "capacity", member.name))
         self.has_stalled = self._is_retry_scheduled = False
+        self.recovers_at = 0
         self._draw = world.rng.series("disk", member.name)
         self._draw_count = 0
         self._latency_draws: tuple[int, ...] = ()
@@ -355,7 +357,10 @@ class SimDisk(Generic[MemberT]):
             return
         self._storage.write_checkpoint(effect.changes, effect.snapshot, effect.log_summary)
         self._world.record_event("checkpoint_begun", self._member)
-        self._call_later(min(5 * self._draw_latency_ns(), WRITE_LATENCY_MAX_NS), self._finish_checkpoint)
+        latency_ns = min(5 * self._draw_latency_ns(), WRITE_LATENCY_MAX_NS)
+        if self.has_stalled and not self._world.healed:
+            self.recovers_at = self._world.now + latency_ns
+        self._call_later(latency_ns, self._finish_checkpoint)
 
     def _defer_checkpoint(self, effect: Checkpoint) -> None:
         member, event = self._member, self.queue.defer_checkpoint()
