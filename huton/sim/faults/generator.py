@@ -88,6 +88,9 @@ def draw_schedule(
         for feature in pair
     }
     options = _draw_options(rng, loaded_profile, nodes, fixed_options, wanted)
+    if options.workload.poppers and options.requests_max > options.limits.sequence_gap:
+        # No session accepts more pending writes than the gap, and pops retry forever. Production has a far larger gap.
+        options = attrs.evolve(options, limits=attrs.evolve(options.limits, sequence_gap=0))
     healthy_quorum = (
         _draw_healthy_quorum(rng, options) if rng.chance(loaded_profile.core, "core") and not options.spares else ()
     )
