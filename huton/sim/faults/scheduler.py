@@ -9,6 +9,7 @@ import attrs
 
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults import inject
+from huton.sim.options import MS
 from huton.sim.triggers import Triggers
 
 if TYPE_CHECKING:
@@ -78,7 +79,9 @@ class FaultScheduler:
         if world.healed and resolved.node in world.healthy_quorum:
             self._skip(fault, "due after all faults had ended")
             return
-        count = self._start_counts[fault.id] = self._start_counts.get(fault.id, 0) + 1
+        if (count := self._start_counts.get(fault.id, 0) + 1) > 1000 + world.now // MS:
+            return  # The fault triggers itself ever more often, as when a reset makes a member send its writes again.
+        self._start_counts[fault.id] = count
         if count > 1:
             # Give each repetition its own id, so that it has its own random draws and ends independently.
             resolved = attrs.evolve(resolved, id=f"{fault.id}#{count}")
