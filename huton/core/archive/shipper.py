@@ -334,8 +334,9 @@ class Shipper:
         if position is None and is_leader:
             # Without a base, the first write would have to wait for one.
             return bool(self._marks) or (may_write_base and now - self._started_at >= self._rules.interval_ns)
-        # The writes in pending segments wait only for the base, which a follower leaves to the member that began it.
-        after = -1 if position is None or (may_write_base and (is_leader or self._is_flushing)) else position.last
+        # The writes in pending segments wait only for the base, which a follower leaves to the one that shipped them.
+        owes_base = is_leader or self._is_flushing or (position is not None and self._uploaded >= position.last > 0)
+        after = -1 if position is None or (may_write_base and owes_base) else position.last
         since = next((mark.since for mark in self._marks if mark.last > after), None)
         return since is not None and (self._is_flushing or now - since >= factor * self._rules.interval_ns)
 
