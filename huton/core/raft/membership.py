@@ -260,6 +260,8 @@ def append_configuration(state: RaftState, configuration: Configuration) -> None
     state.progress = {
         peer: state.progress.get(peer) or new_progress(state, state.log.last_index) for peer in state.peers
     }
+    for voter in state.other_voters:
+        state.progress[voter].catch_up_index = Index(0)  # It would be outdated if the voter became a learner again.
 
 
 def new_progress(state: RaftState, next_index: Index) -> Progress:

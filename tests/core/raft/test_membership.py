@@ -56,6 +56,17 @@ def test_learner_does_not_vote_until_promoted() -> None:
     assert done(cluster, cluster_change(cluster, member_of(N4)))
 
 
+def test_demoted_voter_must_catch_up_again() -> None:
+    cluster = make_cluster()
+    cluster_change(cluster, member_of(N4, MemberRole.JOINING))
+    run_heartbeats(cluster, 4)
+    assert roles(cluster)[N4] is MemberRole.VOTER
+    cluster.crash(N4)
+
+    assert done(cluster, cluster_change(cluster, member_of(N4, MemberRole.LEARNER)))
+    assert reason(cluster, cluster_change(cluster, member_of(N4))) is FailureReason.NOT_CAUGHT_UP
+
+
 def cluster_change(cluster: Cluster, *put: object, remove: tuple[NodeId, ...] = ()) -> RequestId:
     request = cluster.change_members(N1, *put, remove=remove)  # type: ignore[arg-type]  # members
     cluster.settle()
