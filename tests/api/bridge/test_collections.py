@@ -57,6 +57,17 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
             yield client
 
 
+def test_remove_takes_the_first_occurrence_from_a_deque(node: huton.sync.Node) -> None:
+    bucket = node.bucket("remove", codec="json")
+    bucket.clear()
+    (queue := bucket.as_deque("q")).extend([1, 2, 1])
+
+    queue.remove(1)
+    with pytest.raises(ValueError, match="not in the deque"):
+        queue.remove(3)
+    assert list(queue) == [2, 1]
+
+
 def test_operators(node: huton.sync.Node) -> None:
     bucket = node.bucket("operators", codec="json", key_type=str)
     fields, queue, ranking = bucket.as_dict("d"), bucket.as_deque("q"), bucket.as_ranking("r")

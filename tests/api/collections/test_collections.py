@@ -467,7 +467,7 @@ def test_wrong_type_at_commit_writes_nothing() -> None:
     assert run_now(store.bucket.count()) == 1
 
 
-def test_remove_takes_the_first_occurrence_from_a_deque_in_a_thread() -> None:
+def test_remove_takes_the_first_occurrence_from_a_deque_in_a_transaction() -> None:
     deque = Store().begin().as_deque("deque")
     deque.extend([1, 2, 1])
     deque.remove(1)
