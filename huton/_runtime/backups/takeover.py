@@ -29,7 +29,7 @@ from huton.core.archive.commits import find_pending, fork_point, has_user_write,
 from huton.core.archive.history import TIMELINES
 from huton.core.archive.plan import choices, conflicts
 from huton.core.archive.prefix import survey_prefix
-from huton.core.archive.standing import LocalData, Standing, has_skipped_restore
+from huton.core.archive.standing import LocalData, Standing, compare_with_start, has_skipped_restore
 from huton.core.archive.survey import Survey
 from huton.core.raft.types import Index
 from huton.core.storage.interface import Storage
@@ -90,6 +90,7 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
             fence.continue_claim(record, survey.claims[record.claim])
             # A crash may have come between the sync of the first write and the update of the record.
             fence.must_write = record.is_idle and await env.offload.run_sync(partial(_has_logged_write, storage))
+            fence.must_write |= local.history is not None and compare_with_start(survey, local.history) == "behind"
             return storage
         decide = partial(_must_restore, config, fence, local, is_covered=record is not None)
         # Only a comparison after the claim is final. The first one stops a hopeless start before it fences.
@@ -144,8 +145,9 @@ def _must_restore(
         catalog = survey.catalog(timeline.name)
         end = catalog.last or next(reversed(catalog.segments), None)
         is_replaceable &= (is_idle or is_stored) if end is None else bool(catalog.leading_to(end.last))
-        seen = local.history.seen if local.history else {}
-        is_replaceable &= all(each.revision >= seen.get(each.cluster, -1) for each in found)
+    if local.history and (backups := compare_with_start(survey, local.history)) != "level":
+        # A directory that continued would hide the later segments, whose names may not show an acknowledged write.
+        is_replaceable = backups == "ahead" and (is_replaceable or is_idle)
     if is_outdated or (found and is_replaceable):
         subject = describe_outdated(config, fence.store) if is_outdated else f"{config.data_dir} must be restored"
         if not (is_covered or is_idle or is_stored):

@@ -8,12 +8,13 @@ them apart, because each entry has its own cluster time. The names of bases and 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import Literal
 
 import attrs
 
 from huton.core.archive.catalog import BASE
 from huton.core.archive.history import History
-from huton.core.archive.plan import choices, conflicts
+from huton.core.archive.plan import choices, conflicts, head
 from huton.core.archive.survey import TRIPWIRE_CLUSTER, Survey
 from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 
@@ -79,6 +80,26 @@ def has_skipped_restore(survey: Survey, local: LocalData) -> bool:
     is_original = local.history is None and local.highest < REVISION_BUMP
     is_unknown = local.cluster_id[:8] not in survey.last_writes()
     return is_original and is_unknown and any(each.revision for each in choices(survey))
+
+
+def compare_with_start(survey: Survey, history: History) -> Literal["behind", "level", "ahead"]:
+    """Return where the backups end, relative to the state from which the timeline of *history* began.
+
+    The timeline's own objects do not make them "ahead", and neither does anything else if it has no fork.
+    """
+    timeline, owner = history.timeline, head(survey)
+    if timeline.fork is None:
+        ends = [each for each in choices(survey) if not each.timeline or survey.has_write(each.timeline)]
+        return "behind" if any(each.revision < history.seen.get(each.cluster, -1) for each in ends) else "level"
+    if owner is None or owner.name < timeline.parent:
+        return "behind"
+    if owner.name != timeline.parent:
+        return "level" if owner.name == timeline.name else "ahead"
+    # Revisions cannot decide this. The fork's also counts expiries, and a segment's name may omit its own writes.
+    last = survey.catalog(owner.name).last
+    if last is None or last.last < timeline.fork.index - 1:
+        return "behind"
+    return "level" if last.last < timeline.fork.index else "ahead"
 
 
 async def _compare_own_objects(survey: Survey, local: LocalData) -> tuple[bool, int]:

@@ -78,6 +78,7 @@ class Instance:
     Attributes:
         node: while the program is in its block.
         is_disturbed: whether it has had a fault, or has met another start.
+        calls_left: how often its clients still make each call, by the name of the method.
     """
 
     def __init__(self, model, data, *, is_writer, is_shared):
@@ -85,6 +86,7 @@ class Instance:
         self.name, self.random = f"i{len(model.instances)}", Random(model.random.random())
         self.machine, self.node, self.is_disturbed, self.has_closed = Machine(model.host), None, False, False
         self.written_at = self.read_at = -inf
+        self.calls_left = {"read": inf, "write": inf, "count": inf, "expire": 0}
         self._stop, self._numbers = trio.Event(), count()
         self.process = model.host.start(self._main, service=self.name)
 
@@ -117,7 +119,7 @@ class Instance:
             async with model.host.open(self.data, shared=self.is_shared, **model.settings) as self.node:
                 model.say(self, "has opened")
                 async with trio.open_nursery() as nursery:
-                    for call in [self.read, *[self.write, self.count] * self.is_writer]:
+                    for call in [self.read, *[self.write, self.count, self.expire] * self.is_writer]:
                         nursery.start_soon(self._repeat, call)
                     await self._stop.wait()
                     nursery.cancel_scope.cancel()
@@ -129,7 +131,9 @@ class Instance:
 
     async def _repeat(self, call):
         while True:
-            await self.attempt(call)
+            if self.calls_left[call.__name__]:
+                self.calls_left[call.__name__] -= 1
+                await self.attempt(call)
             await self.model.pause(self.random)
 
     async def attempt(self, call):
@@ -151,6 +155,10 @@ class Instance:
         number = await self.node.bucket("b").increment("invoice")
         assert number > highest and number not in model.numbers, f"a counter never repeats: {self} got {number}"
         model.numbers.add(number)
+
+    async def expire(self):
+        """The expiry of a key raises the revision, but is no write."""
+        await self.node.bucket("b").set("session", b"", ttl=1)
 
     async def read(self):
         model, bucket, expected = self.model, self.node.bucket("keys"), set(self.model.seen)
@@ -322,6 +330,33 @@ class Deployment:
             since = self.host.now
             if job.has_closed:
                 await self._wait_until(lambda: production.written_at > since, "a fenced instance resumes")
+
+    @step(2)
+    async def repeat_report(self):
+        """A job reads twice on one disk beside a quiet production, which may write once and crash in between."""
+
+        async def report(disk):
+            job = await self._open(disk, is_writer=False)
+            await trio.sleep(0.5)
+            job.close()
+            await self._wait_until(lambda: not job.processes, "each start and close ends")
+            await trio.sleep(3)
+            return job.has_closed
+
+        async def write_once():
+            since, production.calls_left["write"] = self.host.now, 1
+            await self._wait_until(lambda: production.written_at > since, "a fenced instance resumes")
+
+        if not (production := await self._start_alone()):
+            return
+        production.calls_left |= {"write": 0, "count": 0, "expire": 1}
+        await trio.sleep(self.random.choice([1, 8, 30]))
+        if await report(disk := self._new_disk()):
+            if has_crashed := self.random.random() < 0.5:
+                await write_once()
+                production.kill()
+            if await report(disk) and not has_crashed:
+                await write_once()
 
     @step(3)
     async def close(self):

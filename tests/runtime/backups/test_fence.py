@@ -341,16 +341,35 @@ def test_a_restart_stores_a_first_write_that_only_the_log_has(write):
         assert await restorable(deployment) == keys == ("aw" if write == "set" else "a")
 
 
-def test_a_reader_keeps_its_directory_if_the_backups_have_lost_what_it_restored():
+@pytest.mark.parametrize("end", [Machine.stop, Machine.kill])
+def test_a_reader_keeps_its_directory_if_the_backups_have_lost_what_it_restored(end):
     @Setup().run
     async def _(deployment):
         await (await start(deployment, "a")).stop()
-        await (job := await start(deployment)).stop()
+        await end(job := await start(deployment))
         for name in stored(deployment, (".segment", ".backup")):
             (deployment.world.backups / name).unlink()
 
         await job.start(**deployment.settings)
         assert await keys_of(job) == await restorable(deployment) == "a"
+
+
+def test_a_reader_is_replaced_although_the_base_that_it_restored_is_gone():
+    @Setup().run
+    async def _(deployment):
+        production = await start(deployment, "a")
+        await production.node.bucket("b").set("session", b"", ttl=10)
+        await (job := await start(deployment)).stop()
+        await trio.sleep(20)
+        for name in stored(deployment, ".base"):
+            (deployment.world.backups / name).unlink()
+        while not stored(deployment, ".base"):
+            await trio.sleep(60)
+        await put(production, "b")
+        await production.kill()
+
+        await job.start(**deployment.settings)
+        assert await keys_of(job) == await restorable(deployment) == "ab"
 
 
 def test_writes_without_restore_on_start_are_stored_before_the_node_serves():
