@@ -183,7 +183,7 @@ class Fence:
         elif self.claim not in claims:
             reason = f"this instance's claim is missing from {url}"
         elif await self._is_overtaken():
-            reason = f"a later instance has found a write in {url} that this one lacks"
+            reason = f"a later instance has found a log entry in {url} that this one lacks"
         if started_at >= self._checked_at:
             self._checked_at = started_at
             self._set_fence(reason)

@@ -85,12 +85,13 @@ async def check_directory(config: Config, env: Env, storage: Storage, fence: Fen
     origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
     with reporting_errors(fence):
         survey, standing = await compare(fence.store, local, origin)
+        backups = local.history and compare_with_start(survey, local.history)
         is_latest = claim and claim == max(survey.claims, default="") and not standing.is_outdated
-        if record is not None and is_latest and record.site == fence.describe_site():
+        if record is not None and is_latest and backups != "ahead" and record.site == fence.describe_site():
             fence.continue_claim(record, survey.claims[record.claim])
             # A crash may have come between the sync of the first write and the update of the record.
             fence.must_write = record.is_idle and await env.offload.run_sync(partial(_has_logged_write, storage))
-            fence.must_write |= local.history is not None and compare_with_start(survey, local.history) == "behind"
+            fence.must_write |= backups == "behind"
             return storage
         decide = partial(_must_restore, config, fence, local, is_covered=record is not None)
         # Only a comparison after the claim is final. The first one stops a hopeless start before it fences.

@@ -29,6 +29,13 @@ async def start(deployment, *keys, **settings):
     return machine
 
 
+async def crash(machine):
+    """Unlike ``kill``, this leaves an idle instance no time to disown its claim."""
+    record = (machine.disk / "claim").read_bytes()
+    await machine.kill()
+    (machine.disk / "claim").write_bytes(record)
+
+
 async def keys_of(machine):
     return "".join(sorted((await read_state(machine.node)).keys))
 
@@ -200,6 +207,9 @@ def test_an_idle_instance_stays_fenced_if_a_job_has_seen_a_late_write():
 
         with pytest.raises(huton.Fenced, match="that this one lacks"):
             await keys_of(new)
+        await crash(new)
+        await new.start(**deployment.settings)
+        assert await keys_of(new) == "ax"
 
 
 def test_jobs_that_only_read_do_not_fill_the_storage():
@@ -341,7 +351,7 @@ def test_a_restart_stores_a_first_write_that_only_the_log_has(write):
         assert await restorable(deployment) == keys == ("aw" if write == "set" else "a")
 
 
-@pytest.mark.parametrize("end", [Machine.stop, Machine.kill])
+@pytest.mark.parametrize("end", [Machine.stop, crash])
 def test_a_reader_keeps_its_directory_if_the_backups_have_lost_what_it_restored(end):
     @Setup().run
     async def _(deployment):
@@ -370,6 +380,40 @@ def test_a_reader_is_replaced_although_the_base_that_it_restored_is_gone():
 
         await job.start(**deployment.settings)
         assert await keys_of(job) == await restorable(deployment) == "ab"
+
+
+@pytest.mark.parametrize("has_predecessor", [False, True])
+def test_a_readers_directory_cannot_hide_the_last_write_of_a_crashed_instance(has_predecessor):
+    @Setup(storage="directory").run
+    async def _(deployment):
+        production = await start(deployment, "a")
+        if has_predecessor:
+            await production.stop()
+            production = await start(deployment)
+        await (job := await start(deployment)).stop()
+        await trio.sleep(FENCED_CHECK_S + 0.1)
+        await put(production, "b")
+        await production.kill()
+
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await job.start(backup_dir=deployment.world.target)
+        await run_job(job, {}, "x")
+        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
+            await job.start(**deployment.settings)
+        assert await restorable(deployment) == "ab"
+
+
+def test_a_readers_directory_is_not_outdated_by_an_expiry():
+    @Setup(storage="directory").run
+    async def _(deployment):
+        production = await start(deployment, "a")
+        await production.node.bucket("b").set("session", b"", ttl=10)
+        await (job := await start(deployment)).stop()
+        await trio.sleep(20)
+        await production.kill()
+
+        await run_job(job, {"backup_dir": deployment.world.target}, "x")
+        assert await restorable(deployment) == "ax"
 
 
 def test_writes_without_restore_on_start_are_stored_before_the_node_serves():
