@@ -13,7 +13,7 @@ EXTENDS Reads
 
 VARIABLES
   out,     \* the changes after which the node is not a member
-  heard,   \* the latest change in the node's log, or 0 if the log is empty
+  heard,   \* the latest change in the node's log, or 0 if none adds the node
   notice,  \* the change that its removal notice refers to
   ended    \* whether the node has stopped because it was removed
 
@@ -40,7 +40,7 @@ notify_non_members ==
   /\ \E change \in HasAtLeast..Last(known) : ~IsMember(GoesBy(change)) /\ notice' = change
   /\ UNCHANGED <<vars, out, heard, ended>>
 
-\* A node with an empty log has yet to be added.
+\* A node whose log does not name it as a member has yet to be added.
 WasMember == heard > 0
 
 \* A later change in the node's log overrides an earlier notice.

@@ -388,7 +388,8 @@ def handle_removal_notice(state: RaftState, now: int, event: Receive[Message]) -
     """Emit ``Removed`` if a pre-vote reply says that this node was removed from the cluster.
 
     Ignore the notice if this node knows of a later configuration change, or is in contact with a leader and so still a
-    member. The sender need not be a known member, because all members may have been replaced.
+    member. A node that waits to be added ignores it too, even if it has received the entries before its addition.
+    The sender need not be a known member, because all members may have been replaced.
     """
     reply = event.message
     assert isinstance(reply, PreVoteReply)
@@ -396,7 +397,7 @@ def handle_removal_notice(state: RaftState, now: int, event: Receive[Message]) -
         return
     # A configuration that precedes the log dates from ``base_index`` or earlier.
     changed_at = state.log.configurations.newest_index or state.log.base_index
-    if reply.removed_at >= changed_at and (state.log.last_index or state.config.was_admitted):
+    if reply.removed_at >= changed_at and (state.config.was_admitted or state.log.configurations.has_member(state.id)):
         state.effects.append(Removed(reply.removed_at, reply.may_rejoin and not _predates_bans(state)))
 
 
