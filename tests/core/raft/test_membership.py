@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from huton.core.raft.effects import ChangeFinished, FailureReason
-from huton.core.raft.events import PeerUnreachable
-from huton.core.raft.types import HardState, MemberRole, NodeId, RequestId, Role, Term
+from huton.core.raft.events import PeerUnreachable, Receive
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import HardState, Index, MemberRole, NodeId, RequestId, Role, Term
 from tests.core.raft.harness import HEARTBEAT_NS, N1, N2, N3, N4, N5, member_of
 from tests.core.raft.membership_harness import (
     DATA_VERSION_WITH_CHANGES,
@@ -193,6 +194,28 @@ def test_node_waiting_to_be_added_is_not_removed() -> None:
     for _ in range(3):
         cluster.timeout(N4)
         cluster.settle()
+
+    assert not cluster.servers[N4].removed
+
+
+def test_node_with_only_the_entries_before_its_addition_is_not_removed() -> None:
+    """The leader may have lost the entry that adds the node, after it had sent the earlier ones."""
+    cluster = make_cluster()
+    leader = cluster.servers[N1]
+    append = AppendEntries(
+        term=leader.hard_state.term,
+        prev_log_index=Index(0),
+        prev_log_term=Term(0),
+        leader_commit=Index(0),
+        round=0,
+        entries=tuple(leader.log),
+    )
+    cluster.step(N4, Receive(N1, append))
+    cluster.settle()
+    assert cluster.terms(N4) == cluster.terms(N1) != ()
+
+    cluster.timeout(N4)
+    cluster.settle()
 
     assert not cluster.servers[N4].removed
 
