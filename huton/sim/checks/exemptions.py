@@ -134,10 +134,6 @@ class FailureCauses(Check):
             return "catch_up_throttled"
         if error == "SessionExpired" and called_at <= min(self._omitted_at, self.run_state.ended_session_used_at):
             return "session_evicted_during_retries"
-        # A member counts as full until it has written its deferred checkpoint, and has told the leader.
-        recovers_at = max([member.disk.recovers_at for member in self.world.members.values()])
-        if error == "StorageFull" and called_at < recovers_at + self.world.options.election_timeout_ns:
-            return "deferred_checkpoint_is_slow"
         return None
 
     def _shortest_timeout_ns(self) -> int:

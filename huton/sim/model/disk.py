@@ -49,7 +49,6 @@ class SimDisk(Generic[MemberT]):
         queue: the process's pending disk operations.
         capacity: the size of the largest state that the member can save, or 0 for no limit.
         has_stalled: whether the process has had to defer a checkpoint.
-        recovers_at: the end of its last checkpoint that began after that, and before the faults ended.
         slowdowns: the latency multiplier of each active fault, by fault id.
     """
 
@@ -63,6 +62,9 @@ class SimDisk(Generic[MemberT]):
         # The faults that stall the disk, and the completions that wait for the stall to end.
         self._stalled_by: dict[str, None] = {}
         self._stalled_actions: list[Callable[[], object]] = []
+        # The completions that take longer than healing permits.
+        self._slow_actions: list[Callable[[], None]] = []
+        self._healing_ns = world.options.grace_ns // 2
         # The faults that fill the disk, and the remaining free space.
         self._filled_by: dict[str, None] = {}
         self._reserve_lost = 0.0
@@ -71,7 +73,6 @@ class SimDisk(Generic[MemberT]):
         spread = round(options.capacity_bytes * options.capacity_spread)
         self.capacity = options.capacity_bytes - (spread and world.rng.between(0, spread, "capacity", member.name))
         self.has_stalled = self._is_retry_scheduled = False
-        self.recovers_at = 0
         self._draw = world.rng.series("disk", member.name)
         self._draw_count = 0
         self._latency_draws: tuple[int, ...] = ()
@@ -93,8 +94,10 @@ class SimDisk(Generic[MemberT]):
         self.fail_next_sync = self.failed = self.has_stalled = self._is_retry_scheduled = False
 
     def clear_faults(self) -> None:
-        """End all disk faults."""
+        """End all disk faults. The slow operations that have begun end within half of the grace period."""
         self.slowdowns.clear()
+        for action in self._slow_actions:
+            self._world.call_later(self._healing_ns, partial(self._run_once, action))
         self.fail_next_sync, self.capacity = False, 0
         self.release_space()
         self.resume()
@@ -121,7 +124,16 @@ class SimDisk(Generic[MemberT]):
 
     def _call_later(self, delay_ns: int, action: Callable[[], None]) -> None:
         """Call *action* after *delay_ns* and after any stall has ended, unless the process crashes first."""
-        self._world.call_later(delay_ns, partial(self._run_action, self._member.incarnation, action))
+        action = partial(self._run_action, self._member.incarnation, action)
+        if delay_ns > self._healing_ns:
+            self._slow_actions.append(action)
+            action = partial(self._run_once, action)
+        self._world.call_later(delay_ns, action)
+
+    def _run_once(self, action: Callable[[], None]) -> None:
+        if action in self._slow_actions:
+            self._slow_actions.remove(action)
+            action()
 
     def _run_action(self, incarnation: int, action: Callable[[], None]) -> None:
         if self._member.incarnation == incarnation and self._member.replica is not None:
@@ -357,10 +369,7 @@ class SimDisk(Generic[MemberT]):
             return
         self._storage.write_checkpoint(effect.changes, effect.snapshot, effect.log_summary)
         self._world.record_event("checkpoint_begun", self._member)
-        latency_ns = min(5 * self._draw_latency_ns(), WRITE_LATENCY_MAX_NS)
-        if self.has_stalled and not self._world.healed:
-            self.recovers_at = self._world.now + latency_ns
-        self._call_later(latency_ns, self._finish_checkpoint)
+        self._call_later(min(5 * self._draw_latency_ns(), WRITE_LATENCY_MAX_NS), self._finish_checkpoint)
 
     def _defer_checkpoint(self, effect: Checkpoint) -> None:
         member, event = self._member, self.queue.defer_checkpoint()
