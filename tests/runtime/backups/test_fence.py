@@ -382,27 +382,6 @@ def test_a_reader_is_replaced_although_the_base_that_it_restored_is_gone():
         assert await keys_of(job) == await restorable(deployment) == "ab"
 
 
-@pytest.mark.parametrize("has_predecessor", [False, True])
-def test_a_readers_directory_cannot_hide_the_last_write_of_a_crashed_instance(has_predecessor):
-    @Setup(storage="directory").run
-    async def _(deployment):
-        production = await start(deployment, "a")
-        if has_predecessor:
-            await production.stop()
-            production = await start(deployment)
-        await (job := await start(deployment)).stop()
-        await trio.sleep(FENCED_CHECK_S + 0.1)
-        await put(production, "b")
-        await production.kill()
-
-        with pytest.raises(huton.ConfigError, match="is outdated"):
-            await job.start(backup_dir=deployment.world.target)
-        await run_job(job, {}, "x")
-        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
-            await job.start(**deployment.settings)
-        assert await restorable(deployment) == "ab"
-
-
 def test_a_readers_directory_is_not_outdated_by_an_expiry():
     @Setup(storage="directory").run
     async def _(deployment):
@@ -412,7 +391,8 @@ def test_a_readers_directory_is_not_outdated_by_an_expiry():
         await trio.sleep(20)
         await production.kill()
 
-        await run_job(job, {"backup_dir": deployment.world.target}, "x")
+        await run_job(job, {}, "x")
+        await run_job(job, deployment.settings)
         assert await restorable(deployment) == "ax"
 
 

@@ -5,6 +5,8 @@ That instance may acknowledge a write and crash, so that no object's name shows 
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 import trio
 
@@ -39,55 +41,100 @@ async def restorable(deployment):
     return (await deployment.restore())[1].keys - {"a"}
 
 
+async def write_during_an_outage(machine, **settings):
+    """Start without restore on start, and keep running once the storage is back."""
+    current_machine.set(machine)
+    machine.requests_left = 0
+    async with huton.open(machine.disk, shared=False, backup_dir=machine.world.target, **settings) as node:
+        await node.bucket("keys").set("y", b"")
+        machine.repair()
+        await trio.sleep(2 * RECHECK_S)
+
+
 @on_each_origin
-def test_the_start_fails_after_the_write(origin):
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_the_start_fails_and_leaves_the_running_instance_alone(origin, is_reachable):
+    @Setup(storage="directory").run
+    async def _(deployment):
+        production, reader = await read_beside_production(deployment, origin)
+        reader.requests_left = float("inf") if is_reachable else 0
+
+        with pytest.raises(huton.ConfigError, match="First write any key with restore on start"):
+            await reader.start(backup_dir=deployment.world.target)
+        await put(production, "b")
+        await production.kill()
+        assert await restorable(deployment) == {"b"}
+
+
+@on_each_origin
+@pytest.mark.parametrize("remedy", ["write", "restore", "new place", "emptied place"])
+def test_each_remedy_lets_the_directory_run_without_restore_on_start(origin, remedy):
+    @Setup(storage="directory").run
+    async def _(deployment):
+        production, reader = await read_beside_production(deployment, origin)
+        await production.stop()
+        target = deployment.world.target
+        if remedy == "write":
+            await run_job(reader, deployment.settings, "x")
+        elif remedy == "restore" and origin == "empty":
+            reader = Machine(deployment.world)
+        elif remedy == "restore":
+            reader, _ = await deployment.restore()
+        elif remedy == "new place":
+            (target := deployment.world.root / "new").mkdir()
+        else:
+            shutil.rmtree(deployment.world.backups)
+            deployment.world.backups.mkdir()
+
+        for key in "xy":
+            assert await run_job(reader, {"backup_dir": target}, key) is None
+        await (successor := Machine(deployment.world)).start(backup_dir=target, restore=target)
+        assert (await read_state(successor.node)).keys == set("xy" if origin == "empty" else "axy")
+
+
+@on_each_origin
+def test_a_reader_that_has_written_without_backups_cannot_continue_them(origin):
     @Setup(storage="directory").run
     async def _(deployment):
         production, reader = await read_beside_production(deployment, origin)
         await put(production, "b")
         await production.kill()
+        await run_job(reader, {}, "x")
 
         with pytest.raises(huton.ConfigError, match="is outdated"):
             await reader.start(backup_dir=deployment.world.target)
+        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
+            await reader.start(**deployment.settings)
         assert await restorable(deployment) == {"b"}
 
 
 @on_each_origin
 @with_each_backup
-def test_a_node_that_could_not_compare_at_its_start_stores_nothing_and_stops(origin, log_interval):
+@pytest.mark.parametrize(("keys", "error"), [("b", "is outdated"), ("", "First write any key")])
+def test_a_node_that_could_not_compare_at_its_start_stores_nothing_and_stops(origin, log_interval, keys, error):
     @Setup(storage="directory").run
     async def _(deployment):
         production, reader = await read_beside_production(deployment, origin)
+        await run_job(reader, {}, "x")
+        await put(production, *keys)
+        await production.kill()
+        stored = set(deployment.world.objects())
+
+        with pytest.raises(huton.ConfigError, match=error):
+            await write_during_an_outage(reader, backup_log_interval=log_interval)
+        assert set(deployment.world.objects()) == stored
+
+
+@with_each_backup
+def test_an_explicit_restore_that_could_not_compare_at_its_start_notices_the_write(log_interval):
+    @Setup(storage="directory").run
+    async def _(deployment):
+        await (production := Machine(deployment.world)).start(**deployment.settings)
+        await put(production, "a")
+        restored, _ = await deployment.restore()
         await put(production, "b")
         await production.kill()
 
-        async def write_during_an_outage():
-            current_machine.set(reader)
-            reader.requests_left = 0
-            settings = {"backup_dir": deployment.world.target, "backup_log_interval": log_interval}
-            async with huton.open(reader.disk, shared=False, **settings) as node:
-                await node.bucket("keys").set("x", b"")
-                reader.repair()
-                await trio.sleep(2 * RECHECK_S)
-
         with pytest.raises(huton.ConfigError, match="is outdated"):
-            await write_during_an_outage()
+            await write_during_an_outage(restored, backup_log_interval=log_interval)
         assert await restorable(deployment) == {"b"}
-
-
-@on_each_origin
-@with_each_backup
-def test_the_start_fences_an_instance_that_has_not_written_since(origin, log_interval):
-    @Setup(storage="directory").run
-    async def _(deployment):
-        production, reader = await read_beside_production(deployment, origin)
-        await reader.start(backup_dir=deployment.world.target, backup_log_interval=log_interval)
-
-        with pytest.raises((huton.Fenced, huton.OutcomeUnknown)):
-            await put(production, "b")
-        await production.kill()
-        await put(reader, "x")
-        assert await reader.stop() is None
-
-        await (successor := Machine(deployment.world)).start(**deployment.settings)
-        assert (await read_state(successor.node)).keys == ({"x"} if origin == "empty" else {"a", "x"})
