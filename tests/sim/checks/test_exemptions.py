@@ -66,14 +66,14 @@ def test_failure_with_an_observed_cause_is_counted():
 
 @pytest.mark.slow
 def test_a_read_on_a_throttled_follower_may_time_out():
-    report = simulate(load("16042434-throttled-learner", "seed=69104"))
+    report = simulate(load("9-throttled-learner", "seed=69104"))
     assert report.failure is None, report.evidence
     assert report.exemptions["catch_up_throttled"] > 0
 
 
 @pytest.mark.slow
 def test_a_throttled_follower_excuses_no_read_until_a_request_times_out_on_it():
-    world = World(load("16042434-throttled-learner", "seed=69104"))
+    world = World(load("9-throttled-learner", "seed=69104"))
     world.call_later(9 * SECOND, lambda: world.report_unserved("c0", world.now, "NoLeader", is_write=False))
 
     with pytest.raises(Violation, match="c0 got NoLeader"):
@@ -82,12 +82,10 @@ def test_a_throttled_follower_excuses_no_read_until_a_request_times_out_on_it():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("seed", "window", "check"), [(16042434, 0, "converges"), (16042434, 1, "converges"), (69104, 1, "serves")]
-)
+@pytest.mark.parametrize(("seed", "window", "check"), [(9, 0, "converges"), (9, 1, "converges"), (69104, 1, "serves")])
 def test_a_leader_that_leaves_its_window_unused_is_not_excused(seed, window, check, monkeypatch):
     """The schedule allows two messages in flight."""
-    world = World(load("16042434-throttled-learner", f"seed={seed}"))
+    world = World(load("9-throttled-learner", f"seed={seed}"))
     is_full = property(lambda inflights: len(inflights) >= window)
     world.call_later(6 * SECOND, lambda: monkeypatch.setattr(Inflights, "full", is_full))
 
