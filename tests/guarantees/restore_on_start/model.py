@@ -594,7 +594,7 @@ class Deployment:
         async def has_three_voters():
             return all([member.part for member in each.node.status().members] == ["voter"] * 3 for each in fleet)
 
-        await self.start()
+        await self.write()  # A directory that has only read cannot run without restore on start.
         await self.stop()
         fleet = [self.machine, Machine(self.world), Machine(self.world)]
         await self.start_member(self.machine)

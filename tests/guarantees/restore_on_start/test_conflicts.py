@@ -32,7 +32,7 @@ async def start_pair(deployment):
     settings = deployment.settings | {"restore": None}
     await (old := Machine(deployment.world)).start(**settings)
     assert await write(old)
-    await (new := await deployment.start_another()).stop()
+    new, _ = await deployment.restore()
     await new.start(**settings)
     await trio.sleep(8)  # The periodic checks become rare.
     return old, new

@@ -398,7 +398,7 @@ def test_a_cluster_without_a_timeline_can_continue_the_backups_of_one_that_has_i
     async def _(deployment):
         plain = deployment.settings | {"restore": None}
         await run_job(first := Machine(deployment.world), plain, "a")
-        await run_job(old := Machine(deployment.world), deployment.settings)
+        await run_job(old := Machine(deployment.world), deployment.settings, *keys)
         if keys:
             await run_job(old, plain, *keys)
         await trio.sleep(2)

@@ -52,15 +52,18 @@ async def write_during_an_outage(machine, **settings):
 
 
 @on_each_origin
-@pytest.mark.parametrize("is_reachable", [True, False])
-def test_the_start_fails_and_leaves_the_running_instance_alone(origin, is_reachable):
+@pytest.mark.parametrize("place", ["same", "down", "other spelling"])
+def test_the_start_fails_and_leaves_the_running_instance_alone(origin, place):
     @Setup(storage="directory").run
     async def _(deployment):
         production, reader = await read_beside_production(deployment, origin)
-        reader.requests_left = float("inf") if is_reachable else 0
+        reader.requests_left = 0 if place == "down" else float("inf")
+        target = deployment.world.backups
+        if place == "other spelling":
+            target = target / ".." / target.name
 
         with pytest.raises(huton.ConfigError, match="First write any key with restore on start"):
-            await reader.start(backup_dir=deployment.world.target)
+            await reader.start(backup_dir=target)
         await put(production, "b")
         await production.kill()
         assert await restorable(deployment) == {"b"}
