@@ -686,6 +686,9 @@ class Deployment:
         if self.moments:
             moment, expected = self.random.choice(self.moments)
             machine, state = await self.restore("", "--at", f"{moment:.3f}")
+            if not any(".archive/" in name for name in self.world.objects()):  # An idle instance stores no log.
+                assert "no continuous backup covers" in str(state), f"scheduled backups have no moments: {state}"
+                return None
             is_kept = self.world.time() - moment < KEEP * self.setup.interval
             if is_kept and (good := re.search(r"next good time is (\S+)", str(state))):
                 # A quiet moment before an archive's first base needs a scheduled backup, which may have expired.
