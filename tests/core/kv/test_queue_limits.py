@@ -15,7 +15,7 @@ from huton.core.kv.queues import state as queue_state
 from huton.core.kv.queues.audit import audit_queues
 from huton.core.kv.queues.backup import iter_queue_records
 from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
-from huton.core.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
+from huton.core.kv.queues.limit_changes import Declare, Hold, Put, Release, Rules, Start
 from huton.core.kv.queues.repair import repair_queues
 from huton.core.kv.trees import tree
 from huton.core.raft.types import DATA_VERSION
@@ -91,6 +91,15 @@ def test_the_promises_allow_a_late_start_under_a_closed_limit_without_slots():
     (holder,) = ask(harness, HoldersQuery(Q, ("a",)))
 
     assert follow(harness, promises, Start("a", holder.job)) == []
+
+
+def test_the_promises_allow_a_job_to_lose_its_turn_when_the_same_command_overfills_its_total():
+    harness, rules = CallHarness(), Rules(total=3, starts=1, period=SECOND)
+    promises = LimitPromises(harness.state)
+    assert follow(harness, promises, *[put(name, rules, priority=5) for name in "abc"]) == []
+
+    assert follow(harness, promises, Hold("d", "api", "", rules), put("a", rules, delay=SECOND)) == []
+    assert start_all(harness) == "c"
 
 
 @pytest.mark.slow

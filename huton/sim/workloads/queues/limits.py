@@ -164,11 +164,14 @@ class LimitPromises:
                     yield f"{holder} has overtaken {other}"
 
     def _is_in_overfull_pool(self, holder: Holder, before: dict[str, Holder]) -> bool:
-        """Return whether a ``Hold`` has given another holder one of the slots that *holder* has yet to use."""
+        """Return whether a ``Hold``, in this command or an earlier one, may have taken an unused slot of *holder*."""
         rules = self._rules[self._places[holder.name][0]]
         for stage, size in () if holder.has_started else ((KEY, rules.per_key), (TOTAL, rules.total)):
-            if (pool := holder.slots[stage]) and 0 < size < sum([pool in each.slots for each in before.values()]):
-                return True
+            if (pool := holder.slots[stage]) and size:
+                earlier = {name for name, each in before.items() if pool in each.slots}
+                started = {name for name, each in self._holders.items() if each.has_started and pool in each.slots}
+                if len(earlier) > size or started - earlier:
+                    return True
         return False
 
     def _check_revocations(
