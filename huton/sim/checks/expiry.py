@@ -109,8 +109,8 @@ class SweptUnderLoad(Check):
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
         # Per leader: the last interval in which it applied writes while a sweep was overdue, how many such
-        # intervals there were, and the checkpoint that was in progress.
-        self._late: dict[str, tuple[int, int, object]] = {}
+        # intervals there were, the checkpoint that was in progress, and the last index of its log.
+        self._late: dict[str, tuple[int, int, object, int]] = {}
 
     def on_crash(self, member: SimMember) -> None:
         self._late.pop(member.name, None)
@@ -134,14 +134,15 @@ class SweptUnderLoad(Check):
             self._late.pop(member.name, None)
         elif state.applied != previous.applied and cluster_time + INTERVAL_NS > state.cluster_time:
             applied, interval = replica._applied, self.world.now // INTERVAL_NS
-            last, count, checkpoint = self._late.get(member.name, (0, 0, None))
-            # A slow checkpoint counts as one interval. When it ends, the leader has memory for a sweep again.
-            is_waiting = checkpoint is not None and checkpoint == applied.checkpointing
+            last, count, checkpoint, logged = self._late.get(member.name, (0, 0, None, 0))
+            # A slow checkpoint counts as one interval, and so do the checkpoints for writes that were already in the
+            # log. When they end, the leader has memory for a sweep again.
+            is_waiting = state.applied <= logged or (checkpoint is not None and checkpoint == applied.checkpointing)
             if interval != last and is_waiting and applied.fill_ratio >= FILL_MAX_WITH_CREDIT:
                 self.run_state.count_exemption("sweeps_wait_for_checkpoint")
                 return
             count += interval != last
-            self._late[member.name] = interval, count, applied.checkpointing
+            self._late[member.name] = interval, count, applied.checkpointing, state.log.last_index
             if count > LATE_INTERVALS_MAX:
                 late = (cluster_time - since) / SECOND
                 raise self.violation(

@@ -8,6 +8,7 @@ import pytest
 from huton.core.kv import expiry
 from huton.core.raft.progress import Inflights
 from huton.core.replica import Send
+from huton.core.replica.maintenance import LeaderMaintenance
 from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.sim.base_check import blames_clocks
 from huton.sim.checks.exemptions import FailureCauses
@@ -138,3 +139,11 @@ def test_sweep_that_deletes_nothing_is_no_progress(monkeypatch):
     assert simulate(schedule).failure is None
     monkeypatch.setattr(expiry, "_sweep_expired", lambda *_: 0)
     assert simulate(schedule).check in ("swept", "swept-among-writes")
+
+
+@pytest.mark.slow
+def test_full_memory_excuses_late_sweeps_only_for_writes_already_in_the_log(monkeypatch):
+    schedule = load("1186629-writes-span-several-checkpoints")
+    assert simulate(schedule).failure is None
+    monkeypatch.setattr(LeaderMaintenance, "_command_budget", lambda _: 0)
+    assert simulate(schedule).check == "swept-among-writes"
