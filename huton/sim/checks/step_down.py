@@ -49,7 +49,7 @@ class Leadership:
             iterated, so its order cannot make a run nondeterministic.
         no_quorum_beats: the time since a quorum last replied.
         pending_since: when the oldest pending disk write started.
-        stalled_beats: how long the same disk write has been the oldest pending one.
+        stalled_beats: how long the same disk write has been the oldest pending one, while there was another voter.
         disk_full_beats: how long the disk has been full while another member could have taken over.
         transfer_deadline: the deadline of the current leadership transfer; None if there is none.
         transfer_beats: the time since that transfer started. The leader holds back commands during a transfer.
@@ -107,7 +107,8 @@ class LeaderStepsDown(Check):
         if member.name in self._beats_since_long_work:
             self._beats_since_long_work[member.name] += 1
         pending = state.durability.oldest_pending_since()
-        stalled = pending is not None and pending == leadership.pending_since
+        is_replaceable = not is_quorum(state.configuration, {state.id})
+        stalled = is_replaceable and pending is not None and pending == leadership.pending_since
         leadership.stalled_beats = leadership.stalled_beats + 1 if stalled else 0
         leadership.pending_since = pending
         leadership.disk_full_beats = (
@@ -122,8 +123,7 @@ class LeaderStepsDown(Check):
         if is_quorum(state.configuration, leadership.responders | {state.id}):
             leadership.responders.clear()
             leadership.no_quorum_beats = 0
-        is_replaceable = not is_quorum(state.configuration, {state.id})
-        if is_replaceable and self._is_overdue(member, leadership.stalled_beats):
+        if self._is_overdue(member, leadership.stalled_beats):
             raise self.violation(
                 f"{member.name} remains leader of term {state.current_term} although its disk has stalled"
             )
