@@ -251,7 +251,8 @@ class World(BaseWorld):
         """
         if self.options.long_commands and (check := self.checks.find(LongCommandsCheck)) is not None:
             # Healing resets all links, even in a run without faults, and so loses the messages in flight.
-            if error == "Overtaken" and called_at <= self.healed_at <= self.now:
+            is_lost = error == "Overtaken" or (error == "OutcomeUnknown" and self.network.has_healing_lost_write)
+            if is_lost and called_at <= self.healed_at <= self.now:
                 check.run_state.count_exemption("write_lost_at_healing")
             else:
                 check.require_fault(f"{client} got {error}", since=called_at)

@@ -12,7 +12,7 @@ from typing import Final
 
 import attr
 
-from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage, WriteAnswers
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameKind, FrameReader, encode_frame
 from huton.core.wire.messages import decode_message, encode_message
 from huton.errors import RemoteError
@@ -111,6 +111,7 @@ class SimNetwork:
             lambda: deque(maxlen=ECHO_HISTORY_MAX)
         )
         self._generation = 0
+        self.has_healing_lost_write = False
         self.deliveries: ScriptedDeliveries | None = None
         self._update_thresholds()
         self.delivered = 0
@@ -216,6 +217,7 @@ class SimNetwork:
 
     def _arrive(self, generation: int, link_state: LinkState, message: PeerMessage) -> None:
         if generation != self._generation:
+            self.has_healing_lost_write |= isinstance(message, ForwardWrites | WriteAnswers)
             return
         if link_state.cuts:
             self.lost += 1

@@ -147,3 +147,16 @@ def test_full_memory_excuses_late_sweeps_only_for_writes_already_in_the_log(monk
     assert simulate(schedule).failure is None
     monkeypatch.setattr(LeaderMaintenance, "_command_budget", lambda _: 0)
     assert simulate(schedule).check == "swept-among-writes"
+
+
+def test_healing_excuses_a_timeout_only_if_it_has_lost_a_write():
+    world = World(load("4113944-answer-lost-at-healing"))
+    world.healed_at, world.now = SECOND, 2 * SECOND
+    with pytest.raises(Violation, match="only disturbance"):
+        world.report_unserved("c1", 0, "OutcomeUnknown", is_write=True)
+
+    world.network.has_healing_lost_write = True
+
+    world.report_unserved("c1", 0, "OutcomeUnknown", is_write=True)
+    with pytest.raises(Violation, match="only disturbance"):
+        world.report_unserved("c1", SECOND + 1, "OutcomeUnknown", is_write=True)
