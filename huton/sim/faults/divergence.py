@@ -41,18 +41,36 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
             raise check.violation(f"the hash of {member.name} ignores a changed record")
     check.note_state(member, replica.state)
 
+    stopped: list[SimMember] = []
+
     def operate() -> None:
         # Even after a repair, a snapshot that is still on its way can bring the difference back.
         world.call_later(OPERATOR_INTERVAL_NS, operate)
-        if check.pending_work() and _needs_operator(world):
+        stopped[:] = [each for each in stopped if each.storage.quarantined_at is not None]
+        if stopped and _is_repair_blocked(world, stopped):
+            for other in stopped:
+                other.storage.quarantined_at = None
+        elif check.pending_work() and _needs_operator(world):
             kept = _state_to_keep(world, check)
             for other in world.members.values():
                 if other.replica is not None and planted_value(other) != kept:
                     other.quarantine()
+                    stopped.append(other)
             _clear_dispute(world)
 
     operate()
     return True
+
+
+def _is_repair_blocked(world: BaseWorld, stopped: list[SimMember]) -> bool:
+    """Return whether the *stopped* members wait for an entry that the others cannot commit without them.
+
+    The operator stops them only once a correct member has committed that entry, but a crash can make it forget that.
+    """
+    needed = max(each.storage.quarantined_at or 0 for each in stopped)
+    others = [each for each in world.members.values() if not each.lost_reason and each not in stopped]
+    is_behind = all(each.replica is not None and each.replica.raft.commit_index < needed for each in others)
+    return is_behind and not world.is_quorum([each.name for each in others])
 
 
 def _has_scanned_last_entry(replica: Replica) -> bool:
