@@ -155,6 +155,23 @@ async def test_without_a_majority_nothing_changes_until_an_operator_decides(
         assert [await node.bucket("a").get("n") for node in cluster.nodes.values()] == [b"1001"] * 3
 
 
+async def test_an_operator_can_undo_a_quarantine_that_nobody_can_repair(tmp_path: Path) -> None:
+    async with local_cluster(tmp_path, 2) as cluster:
+        await cluster.ready()
+        await cluster.node("n1").bucket("a").set("n", b"1")
+        await cluster.stop("n1")
+        (marker := next(tmp_path.glob("n1/state.*")) / "differs-at-1000").touch()
+        await cluster.start("n1")
+        assert core(cluster.node("n1")).is_quarantined
+
+        await cluster.stop("n1")
+        marker.unlink()
+        await cluster.start("n1")
+
+        await cluster.ready()
+        assert await cluster.node("n1").bucket("a").increment("n") == 2
+
+
 async def test_dispute_survives_a_restart_until_an_operator_ends_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
