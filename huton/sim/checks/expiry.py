@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from huton.core.kv.expiry import next_sweep_time, sweep
+from huton.core.raft.membership import is_quorum_log_full
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER, Index
 from huton.core.replica import Event
@@ -130,6 +131,7 @@ class SweptUnderLoad(Check):
             or state.disk_full
             or since is None
             or since + LATE_INTERVALS_MAX * INTERVAL_NS > cluster_time
+            or is_quorum_log_full(state)  # No write commits then either, only entries such as the request for a scan.
         ):
             self._late.pop(member.name, None)
         elif state.applied != previous.applied and cluster_time + INTERVAL_NS > state.cluster_time:
