@@ -160,7 +160,7 @@ async def test_an_operator_can_undo_a_quarantine_that_nobody_can_repair(tmp_path
         await cluster.ready()
         await cluster.node("n1").bucket("a").set("n", b"1")
         await cluster.stop("n1")
-        (marker := next(tmp_path.glob("n1/state.*")) / "differs-at-1000").touch()
+        (marker := next(cluster.directory.glob("n1/state.*")) / "differs-at-1000").touch()
         await cluster.start("n1")
         assert core(cluster.node("n1")).is_quarantined
 
