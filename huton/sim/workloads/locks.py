@@ -259,6 +259,8 @@ class LockClient:
         value = b"%s.%d.%d" % (self.name.encode(), guard.fence, number)
         try:
             await submit_transaction(backend, TransactionCommand((guard,), (Set(GUARDED_BUCKET, guard.name, value),)))
+        except NotUpgraded:
+            pass  # A late write may use a member that has yet to apply the upgrade. A real node would catch up first.
         except RequestError as error:
             self._world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
 
