@@ -145,9 +145,10 @@ class LeaderMaintenance:
         """Schedule an empty entry if a follower is waiting for entries to be read from the leader's disk.
 
         Writing the entry tests the disk. The leader must step down if its disk has stalled, but it only detects a stall
-        when a write does not complete. The previous entry need not be applied, because that may require a read too.
+        when a write does not complete. A pending write already is such a test. The probe waits for nothing else,
+        because committing or applying an earlier entry may require a read too.
         """
-        if self._raft.commit_index < self._wait_index or not self._applied.revisions.is_counted:
+        if self._raft.state.durability.oldest_pending_since() is not None or not self._applied.revisions.is_counted:
             return None
         followers = self._raft.progress.values()
         waits = [progress.reading_since for progress in followers if progress.reading_from is not None]
