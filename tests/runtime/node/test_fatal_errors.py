@@ -7,28 +7,40 @@ import trio
 
 import huton
 from huton._api.open import open_node
-from huton.core.raft.events import Receive
+from huton.core.raft.events import Receive, Timeout
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Index, Term
+from huton.core.replica import Replica
 from tests.runtime.node.cluster import local_cluster, single_node_config
 
 pytestmark = [pytest.mark.real_time, pytest.mark.anyio]
 
 
-async def test_two_disk_errors_at_once_raise_one(tmp_path):
-    async def fail():
-        raise huton.StorageError("the disk failed") from OSError("read-only file system")
+@pytest.mark.parametrize("block_ends", [False, True])
+@pytest.mark.parametrize(
+    ("cause", "other"),
+    [
+        (huton.StorageError, huton.StorageError),
+        (huton.SafetyViolation, huton.StorageError),
+        (huton.StorageError, huton.Closed),
+    ],
+)
+async def test_simultaneous_errors_raise_the_most_important_one(tmp_path, cause, other, block_ends):
+    async def fail(kind):
+        raise kind("a task failed") from OSError("read-only file system")
 
     async def run():
         async with open_node(single_node_config(tmp_path)) as node:
-            for _ in range(2):
-                node._backend.core._nursery.start_soon(fail)
-            await trio.sleep_forever()
+            for kind in (other, cause, other):
+                node._backend.core._nursery.start_soon(fail, kind)
+            if not block_ends:
+                await trio.sleep_forever()
 
-    with pytest.raises(huton.StorageError, match="the disk failed") as raised:
+    with pytest.raises(cause) as raised:
         await run()
 
     assert isinstance(raised.value.__cause__, OSError)
+    assert other.__name__ in raised.value.__notes__[0]
 
 
 async def test_a_member_handles_no_message_after_a_safety_violation(tmp_path):
@@ -50,3 +62,31 @@ async def test_a_member_handles_no_message_after_a_safety_violation(tmp_path):
         receive(Term(term + 1))
 
         assert leader.driver.replica.raft.current_term == term
+
+
+@pytest.mark.parametrize("kind", [MemoryError, ZeroDivisionError])
+async def test_a_member_handles_no_event_after_an_unexpected_error(tmp_path, monkeypatch, kind):
+    """The error may have left an entry half applied."""
+    events = []
+
+    def fail(replica, now, event, *, more=False):
+        events.append(event)
+        raise kind
+
+    async def run():
+        async with open_node(single_node_config(tmp_path)) as node:
+            await node.wait_ready()
+            core = node._backend.core
+
+            async def deliver():
+                core.driver._process_events(Timeout())
+
+            monkeypatch.setattr(Replica, "step", fail)
+            for _ in range(2):
+                core._nursery.start_soon(deliver)
+            await trio.sleep_forever()
+
+    with pytest.raises(kind):
+        await run()
+
+    assert len(events) == 1
