@@ -376,6 +376,11 @@ class Raft:
         return self.state.log_full
 
     @property
+    def has_pending_write(self) -> bool:
+        """Whether a disk write has started and not completed."""
+        return self.state.durability.oldest_pending_since() is not None
+
+    @property
     def is_restoring(self) -> bool:
         """Whether a received snapshot has replaced the log, and has yet to replace the state."""
         return self.state.restoring is not None

@@ -148,7 +148,7 @@ class LeaderMaintenance:
         when a write does not complete. A pending write already is such a test. The probe waits for nothing else,
         because committing or applying an earlier entry may require a read too.
         """
-        if self._raft.state.durability.oldest_pending_since() is not None or not self._applied.revisions.is_counted:
+        if self._raft.has_pending_write or not self._applied.revisions.is_counted:
             return None
         followers = self._raft.progress.values()
         waits = [progress.reading_since for progress in followers if progress.reading_from is not None]
