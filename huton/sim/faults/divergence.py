@@ -63,14 +63,14 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
 
 
 def _is_repair_blocked(world: BaseWorld, stopped: list[SimMember]) -> bool:
-    """Return whether the *stopped* members wait for an entry that the others cannot commit without them.
+    """Return whether the *stopped* members wait for an entry that no other member has committed.
 
     The operator stops them only once a correct member has committed that entry, but a crash can make it forget that.
+    The others may be unable to commit it again: they may be too few, or one may need a snapshot that is withheld.
     """
     needed = max(each.storage.quarantined_at or 0 for each in stopped)
     others = [each for each in world.members.values() if not each.lost_reason and each not in stopped]
-    is_behind = all(each.replica is not None and each.replica.raft.commit_index < needed for each in others)
-    return is_behind and not world.is_quorum([each.name for each in others])
+    return all(each.replica is not None and each.replica.raft.commit_index < needed for each in others)
 
 
 def _has_scanned_last_entry(replica: Replica) -> bool:
