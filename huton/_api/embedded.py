@@ -196,8 +196,9 @@ async def open_embedded(
                 raise StorageError(loss) from None
             raise
         finally:
-            for listener in listeners:
-                await trio.aclose_forcefully(listener)
+            with trio.CancelScope(shield=True):  # A cancellation would replace the error that ends the block.
+                for listener in listeners:
+                    await trio.aclose_forcefully(listener)
             if fence is not None and not (local_node is not None and local_node.is_handing_over):
                 await fence.withdraw()
     finally:

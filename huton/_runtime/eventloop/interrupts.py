@@ -139,7 +139,7 @@ async def run_in_background(run: Callable[..., Awaitable[object]]) -> AsyncItera
     except BaseExceptionGroup as group:
         if len(group.exceptions) > 1:
             # Callers of a stopped node get ClosedResourceError. Prefer the error that stopped the node.
-            _, causes = group.split(trio.ClosedResourceError)
+            _, causes = group.split((trio.ClosedResourceError, trio.Cancelled))
             unwrapped = group if causes is None else _unwrap_group(causes)
             if isinstance(unwrapped, BaseExceptionGroup):
                 raise

@@ -16,25 +16,29 @@ from tests.runtime.node.cluster import local_cluster, single_node_config
 pytestmark = [pytest.mark.real_time, pytest.mark.anyio]
 
 
-@pytest.mark.parametrize("block_ends", [False, True])
+@pytest.mark.parametrize("block", ["waits", "ends", "is cancelled"])
 @pytest.mark.parametrize(
     ("cause", "other"),
     [
         (huton.StorageError, huton.StorageError),
         (huton.SafetyViolation, huton.StorageError),
         (huton.StorageError, huton.Closed),
+        (MemoryError, huton.Closed),
     ],
 )
-async def test_simultaneous_errors_raise_the_most_important_one(tmp_path, cause, other, block_ends):
+async def test_simultaneous_errors_raise_the_most_important_one(tmp_path, cause, other, block):
     async def fail(kind):
         raise kind("a task failed") from OSError("read-only file system")
 
     async def run():
-        async with open_node(single_node_config(tmp_path)) as node:
-            for kind in (other, cause, other):
-                node._backend.core._nursery.start_soon(fail, kind)
-            if not block_ends:
-                await trio.sleep_forever()
+        with trio.CancelScope() as scope:
+            async with open_node(single_node_config(tmp_path)) as node:
+                for kind in (other, cause, other):
+                    node._backend.core._nursery.start_soon(fail, kind)
+                if block == "is cancelled":
+                    scope.cancel()
+                if block != "ends":
+                    await trio.sleep_forever()
 
     with pytest.raises(cause) as raised:
         await run()
@@ -64,14 +68,19 @@ async def test_a_member_handles_no_message_after_a_safety_violation(tmp_path):
         assert leader.driver.replica.raft.current_term == term
 
 
+@pytest.mark.parametrize("is_in_effects", [False, True])
 @pytest.mark.parametrize("kind", [MemoryError, ZeroDivisionError])
-async def test_a_member_handles_no_event_after_an_unexpected_error(tmp_path, monkeypatch, kind):
-    """The error may have left an entry half applied."""
+async def test_a_member_handles_no_event_after_an_unexpected_error(tmp_path, monkeypatch, kind, is_in_effects):
+    """The error may have left an entry half applied, or dropped a log write."""
     events = []
+
+    def effects():
+        yield from ()
+        raise kind
 
     def fail(replica, now, event, *, more=False):
         events.append(event)
-        raise kind
+        return effects() if is_in_effects else list(effects())
 
     async def run():
         async with open_node(single_node_config(tmp_path)) as node:
