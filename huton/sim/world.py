@@ -35,6 +35,7 @@ from huton.sim.tcp.links import TcpLinks
 from huton.sim.tcp.member import TcpNetwork
 from huton.sim.trace import Trace
 from huton.sim.workload_table import WORKLOADS, applicable_checks
+from huton.sim.workloads.archive import ArchiveWorkload
 from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.locks import LockClient
 from huton.sim.workloads.long_commands_check import LongCommandsCheck
@@ -45,7 +46,7 @@ SETTLE_NS: Final = 3 * SECOND
 """The time allowed for the members to reach the same state once the faults and client operations have ended."""
 
 OVERTIME_NS: Final = 15 * SECOND
-"""How much longer a run may last while clients queue for locks, or flow control limits a follower that catches up.
+"""How much longer a run may last while clients queue for locks, or tiny limits slow a follower or an archive down.
 
 Each crashed waiter in a lock's queue costs a second.
 """
@@ -234,6 +235,9 @@ class World(BaseWorld):
                 self._extended_at = self.now
             elif (causes := self.checks.find(FailureCauses)) is not None and causes.has_throttled_follower():
                 self.checks.run_state.count_exemption("catch_up_throttled")
+                self._extended_at = self.now
+            elif any(isinstance(each, ArchiveWorkload) and each.is_throttled for each in self._awaited_clients):
+                self.checks.run_state.count_exemption("archive_throttled")
                 self._extended_at = self.now
         if (overdue_ns >= 0 and self.now >= self._extended_at + SETTLE_NS) or convergence_violation(self) is None:
             self._done = True

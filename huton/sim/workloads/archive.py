@@ -43,6 +43,7 @@ class ArchiveWorkload:
         begun_at: the highest entry at which a process has begun an archive, because it had seen no object, or
             because its log had lost the entry after the last one. Several processes can do so at once.
         open: the number of serving members with a write that they have not shipped.
+        is_throttled: whether the archive is growing, but lags because each segment holds only one entry.
     """
 
     def __init__(self, world: BaseWorld, compare: Callable[[AppliedState], None]) -> None:
@@ -50,6 +51,7 @@ class ArchiveWorkload:
         self.prefix: Final = Prefix(world)
         self.draw: Final = self.prefix.draw
         self.begun_at = self.open = 0
+        self.is_throttled = False
         self._world = world
         interval_ns = (40, 100, 200)[self.draw(3)] * MS
         self.retention: Final = Retention((400, 1_000, 60_000)[self.draw(3)] * MS, 1 + self.draw(2))
@@ -93,6 +95,8 @@ class ArchiveWorkload:
                 raise Violation("archive", f"{name} reports no lag, but the archive ends at entry {end}")
         serving = [self._processes[name] for name in world.serving_members() if name in self._processes]
         self.open = len([process for process in serving if process.is_alive() and process.shipper.lag_ns()])
+        has_grown = previous.last is not None and end > previous.last.last
+        self.is_throttled = has_grown and self.open > 0 and self.rules.segment_bytes == 1
         self._checks += 1
         if catalog.ranges and self._checks % RESTORE_EVERY == 0:
             self._restore(catalog)
