@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.checks import job, level, nightly, release
+from tools.checks import history, job, level, nightly, release, rounds
 from tools.checks.job import Job
 from tools.checks.results import Result, Results
 
@@ -254,3 +254,28 @@ def test_a_finding_becomes_a_saved_schedule_and_stays_until_it_is_deleted(monkey
     assert not nightly.run_searches(searches, 1.5)
     shutil.rmtree(finding)
     assert nightly.report(searches)
+
+
+def test_only_the_rounds_on_the_same_production_code_are_repeated():
+    def search(number):
+        return shell(str(number), f"echo 60 simulated seconds # --seeds {number}..{number}")
+
+    def run(files, **options):
+        commit(files)
+        assert nightly.run_searches({"a": search}, 100, **options)
+        return take_calls()
+
+    Path("huton/sim").mkdir()
+    run({"huton/a.py": "old"}, once=True)
+    passed = []
+    for version in "12":
+        release.RESULTS.write_text("")
+        passed += run({"huton/a.py": "new", "huton/sim/b.py": version}, once=True)
+
+    assert len(set(passed)) == 2
+    assert run({"huton/sim/b.py": "3"}, repeat=True) == passed
+    assert run({"README.md": ""}, repeat=True) == []
+    recorded_rounds = rounds.read_rounds("1")
+    assert rounds.add_up(recorded_rounds, "a").simulated_s == 180
+    assert rounds.add_up(recorded_rounds, "a", history.package("HEAD")).simulated_s == 120
+    assert run({"huton/a.py": "newer"}, repeat=True) == []

@@ -5,7 +5,7 @@ The promises:
 - The totals of a clone have each seed and each name that has passed on its version, there or in a merged clone, once.
 - Simulated time is never counted twice. All of it counts unless two rounds of different sizes overlap.
 - The totals on the package have exactly the rounds that ran on the same git tree of ``huton/``.
-- A round tries no seed that its clone has recorded, and it tries a new name while there is one.
+- Without ``--repeat``, a round tries no seed that its clone has recorded, and it tries a new name while there is one.
 - Results merge without a conflict, and a merge hides no failure.
 """
 

@@ -78,6 +78,9 @@ def main() -> int:
     )
     nightly.add_argument("--minutes", type=float, default=math.inf, help="stop after this time")
     nightly.add_argument("--once", action="store_true", help="run one round of each search that has not passed yet")
+    nightly.add_argument(
+        "--repeat", action="store_true", help="repeat the rounds that passed before a change of the simulator alone"
+    )
     for each in (gate, release):
         each.add_argument("--first", required=True, help=argparse.SUPPRESS)  # The README's test command.
         each.add_argument("--again", action="store_true", help="also run the checks that have passed")
@@ -93,7 +96,7 @@ def main() -> int:
         available = searches(with_on_request=arguments.only in searches(with_on_request=True))
         if not (selected := {name: each for name, each in available.items() if fnmatch(name, arguments.only)}):
             parser.error(f"no search matches {arguments.only!r}")
-        return not run_searches(selected, arguments.minutes, once=arguments.once)
+        return not run_searches(selected, arguments.minutes, once=arguments.once, repeat=arguments.repeat)
     command = ["bash", "-c", arguments.first.strip()]
     first = Job("nox", command, COMMIT_MINUTES, lane="alone", variables=lock(), follows_fixes=True)
     jobs = [first, *level_jobs("gate"), *(level_jobs("release") if arguments.level == "release" else ())]

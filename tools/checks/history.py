@@ -44,6 +44,11 @@ def has_same_code(first: str, second: str) -> bool:
     return _succeeds("diff", "--quiet", first, second, *CODE)
 
 
+def has_same_production_code(first: str, second: str) -> bool:
+    """Return whether two git trees of ``huton/`` differ in nothing but the simulator."""
+    return _succeeds("diff", "--quiet", first, second, "--", ":!sim")
+
+
 def leads_to(earlier: str, commit: str) -> bool:
     """Return whether *earlier* is *commit* or one of its ancestors, and has the same version of huton."""
     return _succeeds("merge-base", "--is-ancestor", earlier, commit) and version(earlier) == version(commit)

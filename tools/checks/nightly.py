@@ -13,7 +13,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypedDict
 
-from tools.checks.history import head, is_at, last_change, leads_to, package, version
+from tools.checks.history import has_same_production_code, head, is_at, last_change, leads_to, package, version
 from tools.checks.job import Job, RunningJob, charge_idle_time
 from tools.checks.results import RESULTS, Result, Results, result_of
 from tools.checks.rounds import ROUNDS, Round, Totals, add_up, names_of, read_rounds, record_round, seeds_of, with_work
@@ -31,7 +31,9 @@ class Progress(TypedDict):
     turn: int
 
 
-def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *, once: bool = False) -> bool:
+def run_searches(
+    searches: Mapping[str, Callable[[int], Job]], minutes: float, *, once: bool = False, repeat: bool = False
+) -> bool:
     """Run rounds of *searches* for at most *minutes*. Return whether no finding is unresolved.
 
     A search stops at a round that fails. The next call repeats that round, even in another clone. A search of names
@@ -40,6 +42,7 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
     Args:
         searches: for each name, a function that returns the job of a round.
         once: run only the searches that have not passed on this version of huton, for one round each.
+        repeat: run only the rounds that have passed on the same production code, but with another simulator.
     """
     state = _read_state()
     due = [name for name in searches if not (once and _has_passed(Results(RESULTS).get(f"nightly-{name}")))]
@@ -53,8 +56,12 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
         rounds, queue = read_rounds(version(commit)), []
         for name in due:
             last, totals = results.get(f"nightly-{name}"), add_up(rounds, name)
-            state[name]["round"], job = _next_round(searches[name], state[name]["round"], last, totals)
-            queue.append((name, job))
+            if not repeat or (last and last.outcome != "passed"):
+                state[name]["round"], job = _next_round(searches[name], state[name]["round"], last, totals)
+                queue.append((name, job))
+            elif numbers := _rounds_to_repeat(rounds, name, package(commit)):
+                state[name]["round"] = min(numbers)
+                queue.append((name, searches[name](min(numbers))))
         fitting = [(name, job) for name, job in queue if 60 * job.minutes <= ends_at - time.monotonic()]
         if not fitting:
             break
@@ -98,6 +105,13 @@ def _next_round(search: Callable[[int], Job], first: int, last: Result | None, t
 
     number = next(filter(adds_to_totals, count(first)))
     return number, search(number)
+
+
+def _rounds_to_repeat(rounds: Sequence[Round], search: str, tree: str) -> set[int]:
+    """Return the rounds of *search* that have passed on the production code of the package *tree*, but not on it."""
+    own = [each for each in rounds if each.search == search]
+    trees = {other for other in {each.package for each in own} if has_same_production_code(other, tree)}
+    return {each.number for each in own if each.package in trees} - add_up(own, search, tree).numbers
 
 
 def _has_passed(result: Result | None) -> bool:
